@@ -9,6 +9,8 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use glommio::LocalExecutor;
+
 use super::ExecutorId;
 use super::io::{Buffers, Completed, Event, Io};
 use super::limits::MESSAGES_PER_TICK;
@@ -59,17 +61,40 @@ impl<S: Service> Core<S> {
     }
 }
 
-/// Runs ticks until the service stops.
-pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Result<()> {
+/// Runs ticks and tasks until the service stops, on glommio's scheduler if the thread has one.
+pub(super) fn run<S: Service>(
+    core: Rc<Core<S>>,
+    mut buffers: Buffers,
+    glommio: Option<&LocalExecutor>,
+) -> io::Result<()> {
+    let Some(glommio) = glommio else {
+        while tick_until_tasks(&core, &mut buffers)? {
+            core.tasks.run_ready();
+            after_tasks(&core);
+        }
+        return Ok(());
+    };
+    glommio.run(async {
+        while tick_until_tasks(&core, &mut buffers)? {
+            core.tasks.yield_to_ready().await;
+            after_tasks(&core);
+        }
+        Ok(())
+    })
+}
+
+/// Runs ticks until a task is ready. Returns false if the service has stopped instead.
+#[inline(never)]
+fn tick_until_tasks<S: Service>(core: &Core<S>, buffers: &mut Buffers) -> io::Result<bool> {
     loop {
-        enter(&core)?;
+        enter(core)?;
         {
             let mut service = core.service.borrow_mut();
             let mut io = core.io.borrow_mut();
             service.begin_tick(&mut io);
             // Deliver I/O events before messages. A client that a message unblocks then resumes at the start of the
             // next tick, before any event can report that the client has disconnected.
-            deliver_events(&mut io, &mut buffers, |io, event| service.on_event(io, event));
+            deliver_events(&mut io, buffers, |io, event| service.on_event(io, event));
             deliver_messages(&mut *service, &mut io);
             service.end_tick(&mut io);
             memory::settle();
@@ -77,20 +102,24 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
             // Stop only after all outgoing messages are in their mailboxes, because they may ask the other executors to
             // stop.
             if service.stopping() && !io.has_unsent_messages() {
-                return io.shut_down(&mut buffers);
+                return io.shut_down(buffers).map(|()| false);
             }
         }
         core.tasks.wake_due(Instant::now());
-        if core.tasks.run_ready() {
-            // Output from the tasks is sent in the next tick, so the executor must not sleep first.
-            core.with(|service, io| {
-                service.after_tasks(io);
-                memory::settle();
-                io.flush_messages();
-                io.tick_again();
-            });
+        if core.tasks.has_ready() {
+            return Ok(true);
         }
     }
+}
+
+fn after_tasks<S: Service>(core: &Core<S>) {
+    core.with(|service, io| {
+        service.after_tasks(io);
+        memory::settle();
+        io.flush_messages();
+        // Output from the tasks is sent in the next tick, so the executor must not sleep first.
+        io.tick_again();
+    });
 }
 
 /// Enters the kernel, and sleeps there if there is no work.

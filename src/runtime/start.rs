@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
 
+use glommio::LocalExecutor;
 use tracing::{info, warn};
 
 use super::io::{Buffers, DriverKind, Io};
@@ -200,6 +201,7 @@ pub struct Seat<'a, M> {
     io: Io<M>,
     buffers: Buffers,
     services_ready: &'a Barrier,
+    glommio: Option<&'a LocalExecutor>,
 }
 
 impl<M> Seat<'_, M> {
@@ -230,7 +232,7 @@ impl<M> Seat<'_, M> {
         let core = Rc::new(Core { service, io: RefCell::new(self.io), tasks: Tasks::default() });
         self.services_ready.wait();
         if started(&core) {
-            return reactor::run(core, self.buffers);
+            return reactor::run(core, self.buffers, self.glommio);
         }
         if let Some(core) = Rc::into_inner(core) {
             core.io.into_inner().discard(self.buffers);
@@ -273,7 +275,7 @@ pub fn start_alone<S: Service<Message = ()>>(
     let ((ready, driver), (signal, go)) = (mpsc::channel(), mpsc::channel());
     let report = move |made| drop(ready.send(made));
     let run = move |seat: Seat<'_, ()>| seat.serve(make, |_| ());
-    let serve = move || serve(DriverKind::Epoll, mailboxes, run, report, go, &Barrier::new(1));
+    let serve = move || serve(DriverKind::Epoll, mailboxes, run, report, go, &Barrier::new(1), None);
     thread::Builder::new().name(name.to_owned()).spawn(serve)?;
     // The send fails only if the driver could not be created, which the next line reports.
     let _ = signal.send(());
@@ -310,7 +312,7 @@ fn start_with<M: Send + 'static>(
             shard => (format!("basalt-{shard}"), cpus.shards[shard]),
         };
         let report = move |made| drop(ready.send(made));
-        let serve = move || serve(kind, mailboxes, run, report, go, &all_made);
+        let serve = move |glommio: Option<&LocalExecutor>| serve(kind, mailboxes, run, report, go, &all_made, glommio);
         threads.push(threads::spawn(kind, &name, cpu, serve).map_err(|error| match error {
             SpawnError::Thread(error) => StartError::Other { what: "thread", error: error.to_string() },
             SpawnError::Executor(error) => ring_error("executor", error),
@@ -343,6 +345,7 @@ fn serve<M: Send + 'static>(
     report: impl FnOnce(io::Result<()>),
     go: mpsc::Receiver<()>,
     all_made: &Barrier,
+    glommio: Option<&LocalExecutor>,
 ) -> io::Result<()> {
     if let Err(error) = time_slice::set(time_slice::Work::Serving) {
         // A sandbox may forbid `sched_setattr`. The setting only reduces scheduling delays, so a failure is harmless.
@@ -360,7 +363,7 @@ fn serve<M: Send + 'static>(
         io.discard(buffers);
         return Ok(());
     }
-    let ended = run(Seat { io, buffers, services_ready: all_made });
+    let ended = run(Seat { io, buffers, services_ready: all_made, glommio });
     if let Err(error) = &ended {
         // A partly running node is worse than none: the other executors would wait forever for replies from this one.
         let thread = thread::current();

@@ -6,20 +6,29 @@
 //! - A task is polled only after an event that it awaits has happened.
 //! - Tasks run between two ticks, each at most once, in the order in which they were woken.
 //!
-//! Nothing here crosses threads, so a task is woken by its index rather than by a [`Waker`].
+//! With io_uring, each task is a task of glommio's scheduler. It is woken there only between two ticks, because the
+//! reactor must know of it. Without glommio, the reactor polls the ready tasks itself.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use glommio::TaskQueueHandle;
 use slab::Slab;
 
 type Work = Pin<Box<dyn Future<Output = ()>>>;
+
+struct Task {
+    /// `None` while the task is running.
+    work: Option<Work>,
+    /// Wakes the task in glommio's scheduler, once it has run there.
+    waker: Option<Waker>,
+}
 
 /// The tasks of one executor.
 #[derive(Clone, Default)]
@@ -27,8 +36,7 @@ pub struct Tasks(Rc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// The spawned futures. An entry is `None` while its task is running.
-    tasks: RefCell<Slab<Option<Work>>>,
+    tasks: RefCell<Slab<Task>>,
     /// The indices of runnable tasks, without duplicates.
     ready: RefCell<VecDeque<usize>>,
     /// The index of the running task.
@@ -122,7 +130,7 @@ impl Drop for WakeFuture {
 impl Tasks {
     /// Spawns a task, which first runs after the current tick. It may await only futures from this module.
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) {
-        let task = self.0.tasks.borrow_mut().insert(Some(Box::pin(future)));
+        let task = self.0.tasks.borrow_mut().insert(Task { work: Some(Box::pin(future)), waker: None });
         self.0.ready.borrow_mut().push_back(task);
     }
 
@@ -166,27 +174,63 @@ impl Tasks {
         let count = self.0.ready.borrow().len();
         for _ in 0..count {
             let Some(task) = self.0.ready.borrow_mut().pop_front() else { break };
-            self.run(task);
+            _ = self.poll(task, &mut Context::from_waker(Waker::noop()));
         }
         count > 0
     }
 
-    fn run(&self, task: usize) {
-        let work = self.0.tasks.borrow_mut().get_mut(task).and_then(Option::take);
-        let Some(mut work) = work else { return };
-        self.0.current.set(task);
-        match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => self.0.tasks.borrow_mut()[task] = Some(work),
-            Poll::Ready(()) => {
-                drop(work);
-                self.0.tasks.borrow_mut().remove(task);
+    /// Lets glommio's scheduler run the tasks that are ready at the time of the call.
+    pub(super) async fn yield_to_ready(&self) {
+        for task in self.0.ready.borrow_mut().drain(..) {
+            match self.0.tasks.borrow().get(task) {
+                Some(Task { waker: Some(waker), .. }) => waker.wake_by_ref(),
+                Some(Task { waker: None, .. }) => {
+                    let tasks = self.clone();
+                    // Unlike `spawn_local`, this only queues the task.
+                    glommio::spawn_local_into(
+                        poll_fn(move |context| tasks.poll(task, context)),
+                        TaskQueueHandle::default(),
+                    )
+                    .expect("the default queue always exists")
+                    .detach();
+                }
+                None => {}
             }
         }
+        // The caller joins the end of the queue. As it stays runnable, glommio never sleeps in its own rings.
+        let mut has_yielded = false;
+        let yielding = poll_fn(|context| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        yielding.await;
+    }
+
+    fn poll(&self, task: usize, context: &mut Context<'_>) -> Poll<()> {
+        let work = self.0.tasks.borrow_mut().get_mut(task).and_then(|task| task.work.take());
+        let Some(mut work) = work else { return Poll::Ready(()) };
+        self.0.current.set(task);
+        if work.as_mut().poll(context).is_ready() {
+            drop(work);
+            self.0.tasks.borrow_mut().remove(task);
+            return Poll::Ready(());
+        }
+        let task = &mut self.0.tasks.borrow_mut()[task];
+        task.work = Some(work);
+        task.waker.get_or_insert_with(|| context.waker().clone());
+        Poll::Pending
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.0.ready.borrow().is_empty()
     }
 
     /// Returns whether any task is ready or is waiting only for a tick.
     pub(super) fn want_tick(&self) -> bool {
-        !self.0.ready.borrow().is_empty() || !self.0.next_tick.borrow().is_empty()
+        self.has_ready() || !self.0.next_tick.borrow().is_empty()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -322,5 +366,32 @@ mod tests {
         drop(sender);
         tasks.run_ready();
         assert_eq!(*seen.borrow(), ["none"]);
+    }
+
+    #[test]
+    fn glommio_runs_each_ready_task_once_and_in_order() {
+        if !crate::runtime::testing::drivers().any(|kind| kind == crate::runtime::DriverKind::IoUring) {
+            return;
+        }
+        let (tasks, (seen, note)) = (Tasks::default(), log());
+        let note = Rc::new(note);
+        for name in ["first", "second"] {
+            let (inner, note) = (tasks.clone(), note.clone());
+            tasks.spawn(async move {
+                note(name);
+                inner.turn().await;
+                note(name);
+                inner.spawn(async move { note("child") });
+            });
+        }
+        let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make().expect("an executor");
+        executor.run(async {
+            for expected in [["first", "second"], ["first", "second"], ["child", "child"]] {
+                tasks.wake_due(Instant::now());
+                tasks.yield_to_ready().await;
+                assert_eq!(seen.take(), expected);
+            }
+        });
+        assert!(!tasks.want_tick() && tasks.0.tasks.borrow().is_empty());
     }
 }

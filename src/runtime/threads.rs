@@ -1,4 +1,4 @@
-//! Spawns the threads that executors run on: inside a glommio executor for io_uring, and plain threads for epoll.
+//! Spawns the threads that executors run on: with a glommio executor for io_uring, and plain threads for epoll.
 //!
 //! Invariants
 //! - A thread that cannot be started is an error for the caller and never ends the process. A node that hits a limit on
@@ -16,7 +16,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, panic};
 
-use glommio::{GlommioError, LocalExecutorBuilder, Placement};
+use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement};
 use tracing::warn;
 
 use super::io::DriverKind;
@@ -26,6 +26,8 @@ use crate::base::memory;
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
 /// The depth of glommio's own rings, which Basalt does not use.
 const GLOMMIO_RING_DEPTH: usize = 8;
+/// glommio's interval of preemption. Tasks yield by themselves, and the timer would wake an idle executor.
+const NEVER: Duration = Duration::from_secs(i32::MAX as u64);
 /// How long to wait for the kernel to stop counting an exited trial thread against the thread limit.
 /// [`try_one_more_thread`] starts that thread to check that one more is allowed.
 const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
@@ -49,11 +51,11 @@ thread_local! {
 pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
 /// Runs `job` on a new thread, pinned to `cpu` if given. Returns once the thread has acquired all its resources.
-pub(super) fn spawn<T: Send + 'static>(
+pub(super) fn spawn<T: Send + 'static, J: FnOnce(Option<&LocalExecutor>) -> T + Send + 'static>(
     kind: DriverKind,
     name: &str,
     cpu: Option<usize>,
-    job: impl FnOnce() -> T + Send + 'static,
+    job: J,
 ) -> Result<Thread<T>, SpawnError> {
     static SERIAL: AtomicUsize = AtomicUsize::new(1);
     let name = match kind {
@@ -65,13 +67,13 @@ pub(super) fn spawn<T: Send + 'static>(
     let body = move || {
         START_RESULT_SENDER.set(Some(report));
         cpu.inspect(|cpu| bind_to(&[*cpu]));
-        let run = move || {
+        let run = move |glommio: Option<&LocalExecutor>| {
             report_start(Ok(()));
-            take_job.recv().ok().map(|job: Box<dyn FnOnce() -> T + Send>| job())
+            take_job.recv().ok().map(|job: Box<J>| job(glommio))
         };
         match kind {
-            DriverKind::IoUring => run_in_glommio(run).map_err(|error| report_start(Err(error))).ok().flatten(),
-            DriverKind::Epoll => run(),
+            DriverKind::IoUring => run_with_glommio(run).map_err(|error| report_start(Err(error))).ok().flatten(),
+            DriverKind::Epoll => run(None),
         }
     };
     let thread = thread::Builder::new().name(name).spawn(body).map_err(SpawnError::Thread)?;
@@ -87,13 +89,13 @@ fn report_start(outcome: Result<(), SpawnError>) -> bool {
     report.is_some_and(|report| report.send(outcome).is_ok())
 }
 
-fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
+fn run_with_glommio<T>(run: impl FnOnce(Option<&LocalExecutor>) -> T) -> Result<T, SpawnError> {
     try_one_more_thread().map_err(SpawnError::Thread)?;
     park_on_panic_at_start();
     let before = memory::thread_bytes();
     // The thread is already pinned if a CPU was given. `Placement::Fixed` would read the topology of all CPUs again
     // for each executor, and fail without /sys.
-    let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES);
+    let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES).preempt_timer(NEVER);
     let executor = builder.ring_depth(GLOMMIO_RING_DEPTH).make().map_err(|error| match error {
         GlommioError::IoError(error) => SpawnError::Executor(error),
         error => SpawnError::Executor(io::Error::other(error.to_string())),
@@ -101,7 +103,7 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
     // Like the io_uring rings, glommio's memory does not count towards `used_memory`. Most of it is never touched.
     let glommio_bytes = memory::thread_bytes() - before;
     memory::adjust(-glommio_bytes);
-    let result = executor.run(async move { run() });
+    let result = run(Some(&executor));
     memory::adjust(glommio_bytes);
     Ok(result)
 }
