@@ -14,6 +14,7 @@ use io_uring::{EnterFlags, IoUring, cqueue, squeue};
 
 use super::limits::{COMPLETION_ENTRIES, RECEIVE_BUFFERS, RING_ENTRIES, SMALL_COMPLETION_ENTRIES, SMALL_RING_ENTRIES};
 use super::receive_buffers::BufferTable;
+use crate::base::swarm::threshold;
 
 /// The buffer group that every receive of a ring draws from.
 pub(super) const BUFFER_GROUP: u16 = 0;
@@ -78,6 +79,13 @@ impl Ring {
         unsafe {
             self.uring.submitter().register_buf_ring_with_flags(table.address(), RECEIVE_BUFFERS, BUFFER_GROUP, 0)
         }
+    }
+
+    /// Returns whether the kernel may count a sleep in this ring as waiting for a disk.
+    pub(super) fn counts_iowait(&self) -> bool {
+        // Only the swarm test lowers this, to act as on an older kernel.
+        const NEW_KERNEL: usize = usize::MAX;
+        self.enter_flags & EnterFlags::NO_IOWAIT.bits() == 0 || threshold!(NEW_KERNEL) < NEW_KERNEL
     }
 
     pub(super) fn fd(&self) -> RawFd {

@@ -6,6 +6,7 @@
 
 mod driver;
 mod epoll;
+mod idle;
 mod layered;
 mod socket_table;
 mod uring;
@@ -206,7 +207,7 @@ impl<M> Io<M> {
                 // never get a connection, so they start with a small ring.
                 let size = if matches!(mailboxes.id(), 0 | CONTROL) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
-                mailboxes.publish_ring(uring.fd());
+                mailboxes.publish_ring(uring.sleeping_ring());
                 (AnyDriver::Uring(uring), Buffers::Provided(buffers))
             }
             DriverKind::Epoll => {
@@ -326,7 +327,7 @@ impl<M> Io<M> {
         if let AnyDriver::Uring(uring) = &mut self.kernel
             && uring.enlarge_ring()
         {
-            self.mailboxes.publish_ring(uring.fd());
+            self.mailboxes.publish_ring(uring.sleeping_ring());
         }
     }
 
@@ -709,6 +710,11 @@ impl<M> Io<M> {
     /// Sets the flag that tells message senders to wake this executor. Returns false if a message has already arrived,
     /// in which case the executor must not sleep.
     pub(super) fn park(&mut self, is_nap: bool) -> bool {
+        if let AnyDriver::Uring(uring) = &mut self.kernel
+            && uring.plan_sleep(&self.open)
+        {
+            self.mailboxes.publish_ring(uring.sleeping_ring());
+        }
         if is_nap { self.mailboxes.park_for_nap() } else { self.mailboxes.park() }
     }
 

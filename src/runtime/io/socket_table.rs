@@ -73,6 +73,10 @@ impl SocketTable {
         self.sockets.get_mut(id.index as usize).filter(|socket| socket.generation == id.generation)
     }
 
+    pub(super) fn sockets(&self) -> impl ExactSizeIterator<Item = &Socket> {
+        self.sockets.iter().map(|(_, socket)| socket)
+    }
+
     /// Returns whether the socket exists and is not closing.
     pub(super) fn is_open(&mut self, id: SocketId) -> bool {
         self.socket(id).is_some_and(|socket| !socket.closing)

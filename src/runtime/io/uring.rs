@@ -10,10 +10,12 @@ use io_uring::{cqueue, opcode, squeue, types};
 use tracing::warn;
 
 use super::driver::{Buffers, Completed, Driver};
+use super::idle::{self, SleepRate};
 use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
 use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
+use crate::runtime::mailbox::NO_RING;
 use crate::runtime::receive_buffers::{BufferTable, ReceiveBuffers};
 use crate::runtime::ring::{BUFFER_GROUP, Ring, Size, Wait};
 use crate::runtime::socket::{Outgoing, ReceiveStep, Receiving, Socket};
@@ -76,6 +78,10 @@ pub(super) struct Uring {
     /// so a failure on a replaced ring does not affect its replacement.
     failed_ring_wakeups: Vec<u64>,
     activity: Activity,
+    /// `None` if all sleeps are in the ring.
+    sleep_rate: Option<SleepRate>,
+    /// Whether the next sleep is outside the ring.
+    is_idle: bool,
     /// Whether sends were added to the submission queue since the last `hand_over`.
     has_new_sends: bool,
     /// The number to which the receive buffers may grow.
@@ -103,6 +109,8 @@ impl Uring {
             return Err(error);
         }
         let mut uring = Uring {
+            sleep_rate: ring.counts_iowait().then(|| SleepRate::new(Instant::now())),
+            is_idle: false,
             ring,
             to_enlarge: (size == Size::Small).then(|| buffers.table()),
             left: 0,
@@ -123,8 +131,27 @@ impl Uring {
         Ok((uring, buffers))
     }
 
-    pub(super) fn fd(&self) -> RawFd {
-        self.ring.fd()
+    /// Decides where the next sleep is. Returns whether that has changed.
+    #[inline]
+    pub(super) fn plan_sleep(&mut self, open: &SocketTable) -> bool {
+        let Some(rate) = &mut self.sleep_rate else { return false };
+        let is_idle = rate.count(Instant::now(), open.sockets().len());
+        std::mem::replace(&mut self.is_idle, is_idle) != is_idle
+    }
+
+    /// Returns the ring in which the executor sleeps, or [`NO_RING`].
+    pub(super) fn sleeping_ring(&self) -> RawFd {
+        if self.is_idle { NO_RING } else { self.ring.fd() }
+    }
+
+    #[cold]
+    fn sleep_outside_ring(&mut self, open: &SocketTable, wait: Wait) -> io::Result<()> {
+        self.ring.enter(Wait::No, 0)?;
+        if self.ring.completions() > 0 {
+            return Ok(());
+        }
+        let others = self.watched.iter().map(|(_, fd)| *fd).chain([self.event_fd]);
+        self.ring.enter(if idle::sleep(open, others, wait) { Wait::No } else { wait }, 0)
     }
 
     /// Submits any queued entries, and makes the next [`Driver::enter`] ask the kernel for completions.
@@ -517,7 +544,7 @@ impl Driver for Uring {
         self.is_urgent || self.ring.completions() > 0 || !self.starved.is_empty()
     }
 
-    fn enter(&mut self, _: &mut SocketTable, wait: Wait) -> io::Result<()> {
+    fn enter(&mut self, open: &mut SocketTable, wait: Wait) -> io::Result<()> {
         if let Some(error) = self.fatal_error.take() {
             return Err(error);
         }
@@ -525,6 +552,9 @@ impl Driver for Uring {
         match wait {
             Wait::No if is_entered => {}
             Wait::No => self.ring.enter(wait, 0)?,
+            Wait::Event | Wait::EventOr(_) if self.is_idle && !open.is_shutting_down => {
+                self.sleep_outside_ring(open, wait)?
+            }
             Wait::Event | Wait::EventOr(_) => {
                 self.ring.enter(wait, self.activity.extra_events_to_wait_for(Instant::now()))?
             }

@@ -15,7 +15,7 @@ mod queues;
 
 #[cfg(test)]
 pub(super) use queues::mesh;
-pub(super) use queues::{Extension, Mailboxes};
+pub(super) use queues::{Extension, Mailboxes, NO_RING};
 pub use queues::{Links, Members};
 
 #[cfg(test)]

@@ -62,8 +62,8 @@ impl<M> WakeupState<M> {
     }
 }
 
-/// The ring descriptor of an executor that has no ring or is not running yet.
-const NO_RING: RawFd = -1;
+/// The ring descriptor of an executor that sleeps in no ring or is not running yet.
+pub(in crate::runtime) const NO_RING: RawFd = -1;
 
 /// One executor's queues to and from another. An executor's link to itself has no queues.
 pub(super) struct Link<M> {

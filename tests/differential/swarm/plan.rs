@@ -44,6 +44,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MIN_LARGE_VALUE_ELEMENTS", 4),
     ("MIN_SPLIT_BYTES", 500),
     ("MIN_SPLIT_STRING_BYTES", 2000),
+    ("NEW_KERNEL", 1),
     ("OUTPUT_PAUSE_BYTES", 32 << 10),
     ("OUTPUT_PER_TURN_BYTES", 200),
     ("OVERSHOOT_BYTES", 10_000),
