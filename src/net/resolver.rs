@@ -12,11 +12,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::known_names::KnownNames;
-use crate::runtime::Signal;
+use crate::runtime::{Signal, spawn_helper};
 
 /// The number of concurrent lookups. A few hanging names do not block the others.
 pub(crate) const MAX_ACTIVE_LOOKUPS: usize = 8;
@@ -45,7 +44,7 @@ pub(crate) fn resolve_with_system(name: &str) -> io::Result<Vec<SocketAddr>> {
 /// Looks a name up on a further thread, and raises `signal` if that is overdue.
 fn watch_lookup(lookup: Lookup, name: String, signal: &Signal) -> io::Result<Vec<SocketAddr>> {
     let (sender, receiver) = mpsc::channel();
-    thread::Builder::new().name("resolver".into()).spawn(move || sender.send(lookup(&name)))?;
+    spawn_helper("resolver", move || sender.send(lookup(&name)))?;
     let found = receiver.recv_timeout(LOOKUP_PATIENCE).or_else(|_| {
         signal.raise();
         receiver.recv()
@@ -130,7 +129,7 @@ impl Resolver {
                 let _ = sender.send((asked, found));
                 signal.raise();
             };
-            if let Err(error) = thread::Builder::new().name("resolver".into()).spawn(ask) {
+            if let Err(error) = spawn_helper("resolver", ask) {
                 // Cannot fail, because `self` owns the receiver.
                 let _ = self.sender.send((name.clone(), Err(error)));
                 self.signal.raise();

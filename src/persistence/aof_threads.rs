@@ -22,7 +22,7 @@ use super::bounds_file::{BoundsFile, Line};
 use super::checksums::{Checksum, part_head};
 use crate::persistence::{Annotation, AppendOnly, Disk};
 use crate::resp::Out;
-use crate::runtime::Signal;
+use crate::runtime::{Signal, spawn_helper};
 
 /// The maximum number of concurrent fsync calls. With several, a client need not wait for an earlier fsync to finish
 /// before its own starts, and the disk can combine them.
@@ -185,7 +185,7 @@ impl AofThreads {
             written: written.clone(),
             signal,
         };
-        let thread = thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(move || {
+        let thread = spawn_helper(THREAD_NAME, move || {
             // A panic of the previous threads has been logged already.
             let _ = before.map(JoinHandle::join);
             lock(&common.work).note_synced(&common.names);

@@ -58,7 +58,7 @@ pub use start::{
     Choice, Cpus, Executors, FILES_PER_EXECUTOR, Seat, StartError, available_cpus, executor_bytes, start, start_alone,
 };
 pub use threads::bind_to;
-pub(crate) use threads::set_affinity;
+pub(crate) use threads::{set_affinity, spawn_helper};
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 

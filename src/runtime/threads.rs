@@ -11,7 +11,7 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Once, mpsc};
+use std::sync::{Once, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, panic};
@@ -41,6 +41,9 @@ pub(super) enum SpawnError {
 }
 
 type StartResultSender = mpsc::Sender<Result<(), SpawnError>>;
+
+/// The process's CPUs, once a thread has been bound to some of them.
+static UNBOUND_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
 thread_local! {
     /// The channel on which this thread reports whether it started successfully. It is `None` once the result was sent.
@@ -141,8 +144,21 @@ fn park_on_panic_at_start() {
     });
 }
 
+/// Starts a thread for blocking work. It may run on any of the process's CPUs, even if a pinned executor starts it.
+pub(crate) fn spawn_helper<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    thread::Builder::new().name(name.to_owned()).spawn(|| {
+        // After a failure, the thread shares its starter's CPU.
+        _ = UNBOUND_CPUS.get().map(|cpus| set_affinity(cpus));
+        work()
+    })
+}
+
 /// Binds this thread to some of the [`available_cpus`](super::available_cpus).
 pub fn bind_to(cpus: &[usize]) {
+    UNBOUND_CPUS.get_or_init(super::available_cpus);
     if let Err(error) = set_affinity(cpus) {
         warn!("An executor cannot be bound to its CPU: {error}");
     }
@@ -188,5 +204,15 @@ mod tests {
         assert!(!starting.is_finished());
         assert!(thread::spawn(|| panic!("after the start")).join().is_err());
         process::exit(PASSED);
+    }
+
+    #[test]
+    fn a_pinned_thread_starts_unpinned_helpers() {
+        let cpus = crate::runtime::available_cpus;
+        let pinned = thread::spawn(move || {
+            bind_to(&cpus()[..1]);
+            spawn_helper("helper", cpus).expect("a thread").join().expect("no panic")
+        });
+        assert_eq!(pinned.join().expect("no panic"), cpus());
     }
 }

@@ -8,9 +8,9 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
-use super::Signal;
+use super::{Signal, spawn_helper};
 
 pub struct Worker<J, D> {
     jobs: Sender<J>,
@@ -29,7 +29,7 @@ impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
     ) -> io::Result<Worker<J, D>> {
         let (jobs, receiver) = mpsc::channel();
         let (sender, done) = mpsc::channel();
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = spawn_helper(name, move || {
             // If the previous thread panicked, the panic has been logged and the thread is gone.
             let _ = before.map(JoinHandle::join);
             for job in receiver {
@@ -76,7 +76,7 @@ mod tests {
         let mut done = Vec::new();
         while done.len() < 100 {
             done.extend(worker.done());
-            thread::yield_now();
+            std::thread::yield_now();
         }
         assert!(done.into_iter().eq((0..100).map(|job| job * 2)));
     }

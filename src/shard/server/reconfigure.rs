@@ -12,7 +12,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread;
 
 use tracing::{info, warn};
 
@@ -25,7 +24,7 @@ use crate::group::catalog::Receipt;
 use crate::net::tls;
 use crate::observe::{logging, oom_score};
 use crate::rdb::readers;
-use crate::runtime::{Core, file_limit};
+use crate::runtime::{Core, file_limit, spawn_helper};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::listeners;
@@ -254,7 +253,7 @@ async fn reload_tls(core: &Rc<Core<Shard>>) {
 
 /// Runs [`Config::load_tls`] on a separate thread, because reading files and decrypting keys can be slow.
 async fn load_tls(core: &Core<Shard>, config: Arc<Config>) -> Result<Option<tls::Context>, String> {
-    let loading = thread::Builder::new().name("tls-load".into()).spawn(move || config.load_tls());
+    let loading = spawn_helper("tls-load", move || config.load_tls());
     let loading = loading.map_err(|error| format!("Failed to start a thread: {error}"))?;
     while !loading.is_finished() {
         core.tasks.sleep(THREAD_POLL).await;
