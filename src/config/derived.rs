@@ -107,6 +107,12 @@ impl Config {
         if self.group.is_some() { 1 + for_ports } else { 1 }
     }
 
+    /// Returns the most TCP listeners that one shard has.
+    pub(crate) fn listeners_per_shard(&self) -> u64 {
+        let ports = [self.port != 0, self.tls_port != 0, self.core_endpoints];
+        self.bind.len() as u64 * ports.into_iter().map(u64::from).sum::<u64>()
+    }
+
     /// Returns whether this node shares its users with a group.
     pub(crate) fn replicates_users(&self) -> bool {
         self.group_replicate_acl && self.group.is_some()

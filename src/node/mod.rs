@@ -321,8 +321,9 @@ fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<
         ));
     }
     let per_client = config.descriptors_per_client();
-    file_limit::check_limit(config.maxclients, per_client, new.end).map_err(|_| {
-        let wanted = u64::from(config.maxclients) * per_client + file_limit::reserved_descriptors(new.end);
+    let reserved = file_limit::reserved_descriptors(new.end, config.listeners_per_shard());
+    file_limit::check_limit(config.maxclients, per_client, reserved).map_err(|_| {
+        let wanted = u64::from(config.maxclients) * per_client + reserved;
         format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
     })?;
     listeners::check_shard_ports(config, new.clone())
@@ -442,7 +443,7 @@ fn shard_count(config: &Config) -> usize {
 /// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the
 /// limit.
 fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> Result<(), String> {
-    let reserved = file_limit::reserved_descriptors(shards);
+    let reserved = file_limit::reserved_descriptors(shards, config.listeners_per_shard());
     let per_client = config.descriptors_per_client();
     let wanted = u64::from(config.maxclients) * per_client + reserved;
     // Also request descriptors for the maximum number of cluster bus links. Few clusters need that many, so

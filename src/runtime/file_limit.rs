@@ -1,12 +1,11 @@
 //! The open-file limit (`RLIMIT_NOFILE`), and how many descriptors it leaves for clients.
 
-/// Descriptors reserved for listeners, files and temporary use by libraries. The number is the same as in Redis.
+/// Descriptors reserved for single listeners, files and temporary use by libraries. The number is the same as in Redis.
 const RESERVED_FILES: u64 = 32;
 
-/// Raises the open-file limit to what `maxclients` clients and `shards` shards need, at `per_client` descriptors each.
-/// The error message is meant for the user.
-pub(crate) fn check_limit(maxclients: u32, per_client: u64, shards: usize) -> Result<(), String> {
-    let reserved = reserved_descriptors(shards);
+/// Raises the open-file limit to what `maxclients` clients need, at `per_client` descriptors each, beside the `reserved`
+/// ones. The error message is meant for the user.
+pub(crate) fn check_limit(maxclients: u32, per_client: u64, reserved: u64) -> Result<(), String> {
     let served = raise_limit(u64::from(maxclients) * per_client + reserved).saturating_sub(reserved) / per_client;
     if served >= maxclients.into() {
         return Ok(());
@@ -14,9 +13,9 @@ pub(crate) fn check_limit(maxclients: u32, per_client: u64, shards: usize) -> Re
     Err(format!("The operating system is not able to handle the specified number of clients, try with {served}"))
 }
 
-/// Returns the number of descriptors not available to clients, given `shards` shards and the control executor.
-pub(crate) fn reserved_descriptors(shards: usize) -> u64 {
-    RESERVED_FILES + (shards as u64 + 1) * super::FILES_PER_EXECUTOR
+/// Returns the number of descriptors not available to clients, given `shards` shards with `listeners` each.
+pub(crate) fn reserved_descriptors(shards: usize, listeners: u64) -> u64 {
+    RESERVED_FILES + (shards as u64 + 1) * super::FILES_PER_EXECUTOR + (shards as u64 - 1) * listeners
 }
 
 /// Raises the open-file limit towards `wanted` as far as allowed, and returns the resulting limit.

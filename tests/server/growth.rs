@@ -193,7 +193,7 @@ fn a_node_that_cannot_start_more_executors_keeps_serving() {
     let clients: Vec<Conn> = (0..150).map(|_| conn_on(&server, 0, "PING")).collect();
     // The limit would allow this many shards, but existing connections have used it up.
     conn.ok("CONFIG SET maxclients 1");
-    proc::limit_open_files(server.pid(), 180);
+    proc::limit_open_files(server.pid(), 200);
     let refused = conn.cmd("CONFIG SET shards 16").text();
     assert!(refused.contains("argument 'shards'") && refused.contains("Too many open files"), "{refused}");
     drop(clients);

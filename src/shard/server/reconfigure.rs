@@ -47,10 +47,14 @@ pub(crate) async fn set(
         let current = core.with(|shard, _| shard.env.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
-        if is_changed("maxclients") {
+        if is_changed("maxclients") || new.listeners_per_shard() > current.listeners_per_shard() {
             let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
-            file_limit::check_limit(new.maxclients, new.descriptors_per_client(), shards)
-                .map_err(|reason| config_set_error_text("maxclients", &reason))?;
+            let reserved = file_limit::reserved_descriptors(shards, new.listeners_per_shard());
+            match file_limit::check_limit(new.maxclients, new.descriptors_per_client(), reserved) {
+                Ok(()) => {}
+                Err(reason) if is_changed("maxclients") => return Err(config_set_error_text("maxclients", &reason)),
+                Err(reason) => warn!("The new listeners leave too few open files for 'maxclients'. {reason}."),
+            }
         }
         // If any TLS directive is named, reload the certificates even if its value is unchanged: the files may have
         // been replaced.
