@@ -97,17 +97,17 @@ impl Keyspace {
         let no_fields_left = self.expire_due_fields(now_ms, budget / 2, &is_unlocked, &mut progress);
         let mut looked_at = 0;
         let mut idle_dbs = 0;
-        while idle_dbs < self.tables.len() && progress.steps < budget {
-            let db = self.expiry_db % self.tables.len();
+        while idle_dbs < self.used_databases && progress.steps < budget {
+            let db = self.expiry_db % self.used_databases;
             if !is_due(self.tables[db].next_due_ms, now_ms) {
                 idle_dbs += 1;
-                self.expiry_db = (db + 1) % self.tables.len();
+                self.expiry_db = (db + 1) % self.used_databases;
                 continue;
             }
             idle_dbs = 0;
             looked_at += self.expire_segment(db, now_ms, &is_unlocked, &mut progress);
         }
-        progress.complete = idle_dbs == self.tables.len() && no_fields_left;
+        progress.complete = idle_dbs == self.used_databases && no_fields_left;
         self.stats.expired += progress.expired as u64;
         // If the cycle finished without examining any key, the average gets a sample of 0% expired keys.
         if looked_at > 0 || progress.complete {
@@ -174,7 +174,7 @@ impl Keyspace {
                 // during the pass, so it is a lower bound for the whole table.
                 table.next_due_ms = table.walk_earliest_ms;
                 table.walk_at = 0;
-                self.expiry_db = (db + 1) % self.tables.len();
+                self.expiry_db = (db + 1) % self.used_databases;
             }
         }
         looked_at

@@ -300,7 +300,7 @@ impl Keyspace {
     ) -> bool {
         let mut deferred = Vec::new();
         let mut complete = true;
-        for db in 0..self.tables.len() {
+        for db in 0..self.used_databases {
             while progress.steps < budget
                 && let Some(hash) = self.tables[db].field_expiries.pop(now_ms)
             {

@@ -54,6 +54,7 @@ impl Keyspace {
         }
         self.absent_tables.retain(|absent| absent.db != db);
         std::mem::swap(&mut self.tables[db], &mut space.tables[0]);
+        self.note_used(db);
         // The snapshot may have been aborted meanwhile. A new one cannot start without the lock.
         match self.snapshot.as_mut().zip(space.snapshot) {
             Some((snapshot, branch)) => snapshot.join(*branch),

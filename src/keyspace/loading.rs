@@ -191,6 +191,7 @@ impl Keyspace {
         debug_assert_eq!(self.slots, incoming.slots);
         let garbage = self.flush_all();
         self.tables = incoming.tables;
+        self.note_used(self.tables.iter().rposition(|table| table.len() > 0).unwrap_or(0));
         self.compressor.request_pass();
         garbage
     }

@@ -13,7 +13,7 @@ impl Keyspace {
     /// Returns whether it made progress and used up the budget.
     pub fn expire_producers(&mut self, now_ms: u64, budget: usize, is_unlocked: impl Fn(KeyHash) -> bool) -> bool {
         let (mut steps, mut has_progressed, mut visited) = (0, false, Vec::new());
-        for db in 0..self.tables.len() {
+        for db in 0..self.used_databases {
             while steps < budget
                 && let Some(hash) = self.tables[db].field_expiries.pop_stream(now_ms)
             {

@@ -30,7 +30,7 @@ impl Keyspace {
     }
 
     fn non_empty_tables(&self) -> impl Iterator<Item = &Table> {
-        self.tables.iter().filter(|table| table.len() > 0)
+        self.used_tables().iter().filter(|table| table.len() > 0)
     }
 
     /// Returns the cost of moving all of this shard's slots to other shards, in transfers (about one per segment, see
@@ -75,6 +75,7 @@ impl Keyspace {
     pub fn attach_slots(&mut self, moving: MovedKeys) {
         for (db, detached) in moving.tables {
             self.tables[db].attach(&self.hasher, detached);
+            self.note_used(db);
         }
         self.compressor.request_pass();
     }

@@ -62,6 +62,8 @@ pub struct Keyspace {
     /// shards in between.
     pub(super) slots: SlotSet,
     pub(super) tables: Vec<Table>,
+    /// The databases from this number on have never had a key.
+    pub(super) used_databases: usize,
     pub(super) hasher: Hasher,
     pub(super) rng: Rng,
     pub(super) sampler: Sampler,
@@ -102,6 +104,7 @@ impl Keyspace {
     pub fn new(slots: Range<u16>, databases: usize, seed: u64) -> Self {
         Self {
             tables: (0..databases).map(|_| Table::new(&slots)).collect(),
+            used_databases: 0,
             hasher: Hasher::new(seed),
             rng: Rng::new(seed ^ u64::from(slots.start)),
             sampler: Sampler::default(),
@@ -150,6 +153,22 @@ impl Keyspace {
         self.tables.len()
     }
 
+    /// Returns a number above those of all databases that have keys.
+    pub(crate) fn used_databases(&self) -> usize {
+        self.used_databases
+    }
+
+    /// Must be called when a database gets keys.
+    #[inline]
+    pub(super) fn note_used(&mut self, db: usize) {
+        self.used_databases = self.used_databases.max(db + 1);
+    }
+
+    pub(super) fn used_tables(&self) -> &[Table] {
+        debug_assert!(self.tables[self.used_databases..].iter().all(|table| table.len() == 0));
+        &self.tables[..self.used_databases]
+    }
+
     /// Returns the slots that this shard owns.
     pub fn slots(&self) -> &SlotSet {
         &self.slots
@@ -179,7 +198,7 @@ impl Keyspace {
 
     /// Returns the number of keys that a policy could evict: all keys, or only keys with an expiry.
     pub fn evictable(&self, only_volatile: bool) -> usize {
-        let present = self.tables.iter().map(|table| (table.volatile(), table.len()));
+        let present = self.used_tables().iter().map(|table| (table.volatile(), table.len()));
         let absent = self.absent_tables.iter().map(|absent| (absent.stats.expires, absent.stats.keys));
         present.chain(absent).map(|(volatile, all)| if only_volatile { volatile } else { all }).sum()
     }
@@ -205,6 +224,7 @@ impl Keyspace {
     /// Exchanges two databases.
     pub fn swap_db(&mut self, a: usize, b: usize) {
         self.tables.swap(a, b);
+        self.note_used(a.max(b));
         self.recorder.record_flush(a);
         self.recorder.record_flush(b);
         self.restart_snapshot_walk();
@@ -273,6 +293,7 @@ impl Keyspace {
     #[inline]
     pub(super) fn insert(&mut self, db: usize, hash: KeyHash, mut entry: Entry) -> EntryPlace {
         self.before_insert(db, hash, &mut entry);
+        self.note_used(db);
         self.tables[db].insert(&self.hasher, hash, entry)
     }
 
@@ -333,7 +354,7 @@ impl Keyspace {
 
     /// Returns one of these slots in which any database has a key.
     pub(crate) fn any_used_slot(&self, slots: RangeInclusive<u16>) -> Option<u16> {
-        let mut used = (0..self.databases()).filter(|db| !self.is_empty(*db));
+        let mut used = (0..self.used_databases).filter(|db| !self.is_empty(*db));
         used.find_map(|db| self.entries_in(db, slots.clone()).next()).map(|entry| slot_of(entry.key()))
     }
 

@@ -260,7 +260,7 @@ impl Keyspace {
         }
         self.sampler.victims.clear();
         self.sampler.sampled_ms = now_ms;
-        let keys: usize = self.tables.iter().map(|table| policy.kind.scope().size(table)).sum();
+        let keys: usize = self.used_tables().iter().map(|table| policy.kind.scope().size(table)).sum();
         if keys == 0 {
             return None;
         }
@@ -286,7 +286,7 @@ impl Keyspace {
     ) {
         let per_segment = if samples < LARGE_BATCH_SAMPLES { MIN_SAMPLES_PER_SEGMENT } else { MAX_SAMPLES_PER_SEGMENT };
         let mut batch = Batch { scope: policy.kind.scope(), per_segment, keys: [None; MAX_SAMPLES], len: 0 };
-        batch.fill(&self.tables, &mut self.rng, samples, keys);
+        batch.fill(&self.tables[..self.used_databases], &mut self.rng, samples, keys);
         if let Some(is_unlocked) = is_unlocked {
             for key in &mut batch.keys[..batch.len] {
                 *key = key.filter(|key| is_unlocked(self.hasher.hash(key.entry.key())));

@@ -145,7 +145,7 @@ impl Keyspace {
 
     fn report_to_estimator(&mut self, now_ms: u64) {
         let Some(link) = self.recorder.link.as_mut().filter(|link| link.settings.is_some()) else { return };
-        let keys = self.tables.iter().map(|table| table.len() as i64).sum();
+        let keys = self.tables[..self.used_databases].iter().map(|table| table.len() as i64).sum();
         let totals = Totals { hits: self.stats.hits, misses: self.stats.misses, keys };
         // An idle shard leaves the lock alone, unless it has met the estimator while that was stopped.
         if totals == link.reported && link.events.is_empty() && self.recorder.threshold != 0 {

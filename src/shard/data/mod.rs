@@ -269,7 +269,7 @@ impl Data {
 
     /// Returns the number of keys in all databases.
     pub(super) fn key_count(&self) -> usize {
-        (0..self.keyspace.databases()).map(|database| self.keyspace.len(database)).sum()
+        (0..self.keyspace.used_databases()).map(|database| self.keyspace.len(database)).sum()
     }
 
     /// Returns the number of changes to the data since start-up.

@@ -221,7 +221,7 @@ impl Shard {
             lua_bytes: self.scripts.memory_bytes(),
             own_expiries: self.data.own_expiries().len(),
         };
-        for db in 0..self.data.keyspace().databases() {
+        for db in 0..self.data.keyspace().used_databases() {
             let stats = self.data.keyspace().db_stats(db, now_ms);
             report.databases.push(DbInfo {
                 db,
