@@ -303,7 +303,7 @@ impl Steps {
     #[inline(always)]
     fn push(&mut self, route: &Route, shard: usize, step: Step) {
         self.by_shard[shard].push(step);
-        self.totals.steps += 1;
+        self.totals.steps += usize::from(route.steps);
         self.totals.weight += usize::from(route.weight);
         self.unit_shards = (self.unit_shards.0.min(shard), self.unit_shards.1.max(shard));
     }

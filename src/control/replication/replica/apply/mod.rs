@@ -41,6 +41,10 @@ pub use message::MAX_SHARED_BLOCK_ARGS;
 
 /// The limit on steps that shards have not applied yet. At the limit, the stream pauses until half are applied.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
+/// A read waits for all of those steps. So a command counts as this many if its arguments do not bound its cost.
+pub const UNBOUNDED_STEPS: u8 = 8;
+/// The steps that a command counts as if it builds a whole value, as ZUNIONSTORE does.
+pub const NEW_VALUE_STEPS: u8 = 128;
 /// The limit on stream bytes that shards have not applied yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size at which a stretch, or a message to the virtual client, ends.

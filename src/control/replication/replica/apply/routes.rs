@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::FollowError;
+use super::{FollowError, NEW_VALUE_STEPS, UNBOUNDED_STEPS};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Flags, Group, Handler, Server, clipped, keys};
+use crate::commands::{Command, Flags, Group, Growth, Handler, Server, clipped, keys};
 use crate::resp::Args;
 
 /// The weight of a command that may copy a string of any length for a snapshot. Other commands weigh 1.
@@ -31,6 +31,8 @@ pub(super) struct Route {
     pub command: &'static Command,
     pub shape: Shape,
     pub weight: u8,
+    /// The number of steps that each of its steps counts as, in the limits on unapplied work.
+    pub steps: u8,
     pub may_fail: bool,
 }
 
@@ -50,6 +52,7 @@ impl Routes {
                 command,
                 shape: shape(command),
                 weight,
+                steps: counted_steps(command),
                 may_fail: may_fail(command),
             })
         });
@@ -76,6 +79,14 @@ impl Routes {
             Some(id) => FollowError::NotReplicated(self.commands.full_name(id).to_owned()),
             None => FollowError::Unknown(clipped(args.get(0)).escape_ascii().to_string()),
         }
+    }
+}
+
+fn counted_steps(command: &Command) -> u8 {
+    match command.growth {
+        _ if command.cost().is_bounded() => 1,
+        Growth::NewValue => NEW_VALUE_STEPS,
+        Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => UNBOUNDED_STEPS,
     }
 }
 

@@ -381,3 +381,10 @@ fn unanswered_commands_pause_the_stream() {
     node.finish();
     assert_eq!(node.applier.applied_offset(), bytes.len() as u64);
 }
+
+#[test]
+fn few_costly_commands_are_in_flight() {
+    let node = Node::given(Conditions::default(), &["ZUNIONSTORE {a}copy 1 {a}scores"; 1000].join("; "));
+    let given: usize = node.stretches.iter().map(Stretch::step_count).sum();
+    assert_eq!(given, IN_FLIGHT_UNITS / usize::from(NEW_VALUE_STEPS));
+}
