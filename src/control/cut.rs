@@ -42,7 +42,7 @@ impl CutRequest {
     fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: SnapshotStartedCallback) {
         let CutRequest { id, format, logs } = self;
         let stats = Arc::new(CutStats::new(config.databases as usize));
-        let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone() };
+        let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone(), walks: Default::default() };
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
             let at = if executor.replica.is_stream_paused() && executor.roles.is_replica(&executor.replica) {
                 let offset = executor.primary.machine.stream().offset();

@@ -1,11 +1,12 @@
 //! Moves slots between shards by handing segments from table to table by pointer. [`super::table::transfer`] defines
 //! the unit of that work.
 //!
-//! The keys are idle during a move: no command runs, no key is lent and no snapshot is being written.
+//! The keys are idle during a move: no command runs and no key is lent. A snapshot may run (`snapshot/moving.rs`).
 
 use std::ops::Range;
 
 use super::Keyspace;
+use super::hash::first_position;
 use super::table::Table;
 use super::table::transfer::DetachedKeys;
 use crate::slots::SlotSet;
@@ -15,6 +16,14 @@ use crate::slots::SlotSet;
 pub struct MovedKeys {
     /// The detached segments of each database.
     tables: Vec<(usize, DetachedKeys)>,
+    first_slot: u16,
+}
+
+impl MovedKeys {
+    /// Returns whether the running snapshot may have yet to write some of the keys.
+    pub(crate) fn await_snapshot(&self) -> bool {
+        self.tables.iter().any(|(_, detached)| detached.cut.is_some())
+    }
 }
 
 impl Keyspace {
@@ -68,12 +77,15 @@ impl Keyspace {
     pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedKeys {
         let used = self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0);
         let tables = used.map(|(db, table)| (db, table.detach(&self.hasher, slots))).collect();
-        MovedKeys { tables }
+        MovedKeys { tables, first_slot: slots.start }
     }
 
     /// Adds keys taken from another shard.
     pub fn attach_slots(&mut self, moving: MovedKeys) {
         for (db, detached) in moving.tables {
+            if let Some(cut) = detached.cut {
+                self.resume_snapshot(db, cut, first_position(moving.first_slot));
+            }
             self.tables[db].attach(&self.hasher, detached);
             self.note_used(db);
         }

@@ -12,6 +12,7 @@ pub(crate) mod bound;
 pub(crate) mod pace;
 pub(crate) mod progress;
 pub(crate) mod sprint;
+pub(crate) mod walks;
 
 use bytes::Bytes;
 

@@ -20,6 +20,7 @@
 //! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
 mod digest;
+mod moving;
 mod selection;
 
 use std::collections::VecDeque;

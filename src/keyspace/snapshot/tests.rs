@@ -675,3 +675,50 @@ fn a_selection_has_its_keys_as_they_were_at_the_cut() {
     space.begin_snapshot(COMPRESSED, &policy, NOW_MS);
     assert_eq!(finish(&mut space), contents(&space), "the marks that are left do no harm");
 }
+
+/// Moves the border between the slots of two keyspaces.
+fn move_border(spaces: &mut [Keyspace; 2], from: u16, to: u16) {
+    let (taker, slots) = (usize::from(to < from), [0..to, to..SLOTS]);
+    spaces[taker].set_slots(slots[taker].clone().collect());
+    let moved = spaces[1 - taker].take_slots(&(from.min(to)..from.max(to)));
+    // Both walks continue while the keys travel.
+    spaces.iter_mut().for_each(|space| _ = space.snapshot_some(1000));
+    spaces[taker].attach_slots(moved);
+    spaces[1 - taker].set_slots(slots[1 - taker].clone().collect());
+}
+
+#[test]
+fn slots_move_during_a_snapshot() {
+    let policy = Policy::default();
+    for seed in 0..60 {
+        let (mut rng, keys, mut border) = (Rng::new(seed), [20, 500, 8000][seed as usize % 3], SLOTS);
+        let mut spaces = [filled_keyspace(keys), Keyspace::new(SLOTS..SLOTS, DATABASES, 7)];
+        spaces[seed as usize % 2].epoch += 3 * EPOCH_STEP;
+        for _ in 0..3 {
+            let expected: Contents = spaces.iter().flat_map(contents).collect();
+            spaces.iter_mut().for_each(|space| space.begin_snapshot(RecordFormat::PLAIN, &policy, 0));
+            for step in 0..400 {
+                let (db, key) = (rng.below(DATABASES), format!("key:{}", rng.below(keys)).into_bytes());
+                let owner = &mut spaces[usize::from(slot_of(&key) >= border)];
+                match rng.below(400) {
+                    0 => spaces.iter_mut().for_each(|space| drop(space.flush(db))),
+                    1..4 => spaces.iter_mut().for_each(|space| space.swap_db(0, db)),
+                    4..24 => {
+                        let next = rng.below(20_000).saturating_sub(2000).min(SLOTS.into()) as u16;
+                        move_border(&mut spaces, std::mem::replace(&mut border, next), next);
+                    }
+                    24..60 => _ = owner.snapshot_some(keys / 2),
+                    60..120 => _ = owner.view(db, 0, &policy).discard(&key),
+                    _ => owner.view(db, 0, &policy).set_string(
+                        &key,
+                        NewStr::Copy(format!("step {step}").as_bytes()),
+                        Expiry::None,
+                    ),
+                }
+            }
+            let found: Vec<_> = spaces.iter_mut().flat_map(finish).collect();
+            assert_eq!(found.len(), expected.len(), "seed {seed}");
+            assert!(Contents::from_iter(found) == expected, "seed {seed}");
+        }
+    }
+}

@@ -12,6 +12,7 @@ use crate::keyspace::entry::Entry;
 use crate::keyspace::field_expiry::Deadline;
 use crate::keyspace::hash::{Hasher, KeyHash, first_position};
 use crate::keyspace::segment::Segment;
+use crate::keyspace::snapshot::{SnapshotProgress, Stage};
 use crate::slots::{SLOT_BITS, SlotSet, slot_of};
 
 /// Keys in transit between two tables.
@@ -21,8 +22,17 @@ pub(crate) struct DetachedKeys {
     segments: Vec<(u64, Segment)>,
     /// The earliest field expiry of hashes in those segments.
     field_expiries: Vec<(KeyHash, Deadline)>,
-    /// Individual entries from segments that also cover other slots.
+    /// Individual entries from segments that also cover other slots. Those that a snapshot has yet to write are unmarked.
     entries: Vec<Entry>,
+    /// The cut of their table, if a snapshot has yet to write any of them.
+    pub(in crate::keyspace) cut: Option<SnapshotProgress>,
+}
+
+/// Sets the mark of an entry that leaves a segment at `stage`, as an open segment would have it.
+fn mark_unless_pending(entry: &mut Entry, stage: Stage) {
+    if stage != Stage::Open {
+        entry.set_marked(stage == Stage::Written);
+    }
 }
 
 impl Table {
@@ -66,10 +76,13 @@ impl Table {
         while let Some(position) = at.filter(|position| *position <= last) {
             let (number, end) = self.segment_at(position);
             let start = position & !self.segment(number).varying_bits_mask();
+            if self.snapshot_stage(number) != Stage::Written {
+                detached.cut = self.cut;
+            }
             if start < first || end > last {
                 self.detach_entries(hasher, number, slots, &mut detached.entries);
             } else if self.segment(number).len() > 0 {
-                let segment = self.replace_segment(number, Segment::default());
+                let segment = self.replace_segment(number, Segment::default(), Stage::Written);
                 if !self.field_expiries.is_empty() {
                     self.detach_field_expiries(hasher, &segment, &mut detached.field_expiries);
                 }
@@ -85,7 +98,8 @@ impl Table {
         for bucket in (0..self.segment(segment).len()).rev() {
             let place = EntryPlace { segment, bucket };
             if slots.contains(&slot_of(self.entry(place).key())) {
-                let entry = self.take(place);
+                let mut entry = self.take(place);
+                mark_unless_pending(&mut entry, self.snapshot_stage(segment));
                 self.field_expiries.note(hasher.hash(entry.key()), entry.field_expiry(), None);
                 entries.push(entry);
             }
@@ -107,19 +121,38 @@ impl Table {
     pub(crate) fn attach(
         &mut self,
         hasher: &Hasher,
-        DetachedKeys { segments, field_expiries, mut entries }: DetachedKeys,
+        DetachedKeys { segments, field_expiries, mut entries, cut }: DetachedKeys,
     ) {
         for (start, segment) in segments {
+            let stage = cut.map_or(Stage::Written, |cut| cut.stage_of(&segment));
             match self.make_empty_segment(hasher, start, start | segment.varying_bits_mask()) {
-                Some(number) => drop(self.replace_segment(number, segment)),
-                None => entries.extend(segment.into_entries()),
+                Some(number) => drop(self.replace_segment(number, segment, stage)),
+                None => entries.extend(segment.into_entries().map(|mut entry| {
+                    mark_unless_pending(&mut entry, stage);
+                    entry
+                })),
             }
         }
         for (hash, deadline) in field_expiries {
             self.field_expiries.note(hash, None, Some(deadline));
         }
-        for entry in entries {
-            self.insert(hasher, hasher.hash(entry.key()), entry);
+        for mut entry in entries {
+            let hash = hasher.hash(entry.key());
+            match self.cut {
+                Some(cut) => cut.reopen(self.segment_mut(self.segment_of(hash))),
+                None => entry.set_marked(false),
+            }
+            self.insert(hasher, hash, entry);
+        }
+    }
+
+    /// Gives all segments the same snapshot version.
+    pub(crate) fn set_versions(&mut self, version: u64) {
+        let mut at = self.start_position(0);
+        while let Some(position) = at {
+            let (number, last) = self.segment_at(position);
+            self.segment_mut(number).version = version;
+            at = self.position_after(last);
         }
     }
 
@@ -140,12 +173,10 @@ impl Table {
         }
     }
 
-    /// Replaces a segment and updates the table's counts. Returns the old segment.
-    fn replace_segment(&mut self, number: u32, mut new: Segment) -> Segment {
+    /// Replaces a segment with one at `stage` of the running snapshot, and updates the table's counts. Returns the old segment.
+    fn replace_segment(&mut self, number: u32, mut new: Segment, stage: Stage) -> Segment {
         let old = std::mem::take(self.segments.get_mut(number));
-        // Keep the old segment's snapshot version. Each shard numbers its snapshots separately, so the version of a
-        // segment from another shard is meaningless in this table.
-        (new.depth, new.version) = (old.depth, old.version);
+        (new.depth, new.version) = (old.depth, self.cut.map_or(old.version, |cut| cut.version_of(stage)));
         self.len = self.len - old.len() + new.len();
         self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();
         self.volatile = self.volatile - old.volatile() + new.volatile();
@@ -173,7 +204,6 @@ impl Table {
     fn set_range(&mut self, slots: &Range<u16>) {
         let (first, last) = position_bounds(slots);
         let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
-        debug_assert!(self.cut.is_none(), "a snapshot has yet to write the table");
         if from > to || self.len == 0 {
             debug_assert_eq!(self.len, 0, "keys of other shards");
             *self = Table::new(slots);

@@ -47,12 +47,19 @@ impl Data {
     }
 
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> MovedData {
-        MovedData { keys: self.keyspace.take_slots(slots), expiries: self.own_expiries.take_slots(slots) }
+        let keys = self.keyspace.take_slots(slots);
+        if keys.await_snapshot() {
+            self.snapshots.on_keys_sent();
+        }
+        MovedData { keys, expiries: self.own_expiries.take_slots(slots) }
     }
 
     /// Inserts keys from another shard, and returns their number.
     pub(crate) fn insert_moved(&mut self, moved: MovedData) -> usize {
         let before = self.key_count();
+        if moved.keys.await_snapshot() {
+            self.snapshots.on_keys_received();
+        }
         self.keyspace.attach_slots(moved.keys);
         self.own_expiries.insert_moved(moved.expiries);
         self.key_count() - before

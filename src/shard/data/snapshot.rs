@@ -22,7 +22,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
-use crate::base::swarm::threshold;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{self, Headroom};
 use crate::base::write_waits::WaitReason;
 use crate::base::{clock, sys};
@@ -40,6 +40,7 @@ use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::bound::max_kept_bytes;
 use crate::snapshot::pace::{MAX_SLEEP, Pace};
 use crate::snapshot::sprint::Sprints;
+use crate::snapshot::walks::Walks;
 use crate::snapshot::{Audience, Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
@@ -62,6 +63,8 @@ const BOUND_POLL: Duration = Duration::from_millis(10);
 struct ActiveSnapshot {
     id: u64,
     is_repair: bool,
+    /// `None` for a repair or a digest, during which no slot moves.
+    walks: Option<Walks>,
     encoder: Option<FrameEncoder>,
     /// Encoded chunks that have not been sent, and their memory.
     encoded: VecDeque<(Chunk, usize)>,
@@ -79,13 +82,37 @@ struct ActiveSnapshot {
     granted_ms: u64,
     /// Since when the kept records have been at their bound.
     full_since_ms: Option<u64>,
-    /// Wakes the snapshot task, if it is waiting for the consumer to acknowledge bytes.
+    /// Wakes the snapshot task, if it is waiting for the consumer to acknowledge bytes, or for the other walks.
     waiting: Option<Sender<()>>,
     /// The statistics already added to the shard's counters.
     counted: SnapshotStats,
 }
 
 impl ActiveSnapshot {
+    fn wait(&mut self, env: &Env) -> Turn {
+        let Some(core) = env.core.upgrade() else { return Turn::Over };
+        let (sender, receiver) = core.tasks.oneshot();
+        self.waiting = Some(sender);
+        Turn::Wait(receiver)
+    }
+
+    fn wake(&mut self) {
+        if let Some(task) = self.waiting.take() {
+            task.send(());
+        }
+    }
+
+    /// Reports that this shard's walk is done. Returns whether its part of the snapshot is complete.
+    fn finish_walk(&mut self, env: &Env, io: &mut ShardIo) -> bool {
+        let Some(walks) = &mut self.walks else { return true };
+        if walks.finish_own(env.shards()) {
+            let wake =
+                |shard: &mut Shard, _: &mut ShardIo| shard.data.snapshots.sending.iter_mut().for_each(Self::wake);
+            (0..env.shards()).filter(|to| *to != env.id).for_each(|to| io.post(to, Message::Question(Box::new(wake))));
+        }
+        walks.are_all_done(env.shards())
+    }
+
     /// Encodes a chunk for the snapshot's consumer, and queues it for sending.
     fn encode(&mut self, shard: usize, chunk: SnapshotChunk) {
         let SnapshotChunk { db, records, slots, open, bytes, .. } = chunk;
@@ -148,10 +175,26 @@ impl Snapshots {
         debug_assert!(bytes <= sending.unacknowledged);
         sending.unacknowledged = sending.unacknowledged.saturating_sub(bytes);
         sending.granted_ms = now_ms;
-        if sending.unacknowledged < threshold!(MAX_UNACKNOWLEDGED_BYTES)
-            && let Some(task) = sending.waiting.take()
-        {
-            task.send(());
+        if sending.unacknowledged < threshold!(MAX_UNACKNOWLEDGED_BYTES) {
+            sending.wake();
+        }
+    }
+
+    pub(crate) fn allows_slot_moves(&self) -> bool {
+        self.sending.as_ref().is_none_or(|sending| sending.walks.is_some())
+    }
+
+    /// Records that keys which the snapshot has yet to write have left for another shard.
+    pub(super) fn on_keys_sent(&self) {
+        rare_path!("slots move during a snapshot");
+        self.sending.iter().flat_map(|sending| &sending.walks).for_each(Walks::on_keys_sent);
+    }
+
+    /// Resumes the walk after such keys have arrived.
+    pub(super) fn on_keys_received(&mut self) {
+        if let Some(sending) = &mut self.sending {
+            sending.walks.iter_mut().for_each(Walks::on_keys_received);
+            sending.wake();
         }
     }
 
@@ -203,14 +246,14 @@ async fn send(core: Rc<Core<Shard>>, id: u64, mut sprints: Option<Sprints>) {
 }
 
 impl Data {
-    /// Starts sending a point-in-time snapshot of the current data. The caller holds all locks. Without a `format`,
+    /// Starts sending a point-in-time snapshot of the current data. The caller holds all locks. Without `output`,
     /// the snapshot yields only a digest.
     pub(crate) fn begin_snapshot(
         &mut self,
         env: &Env,
         counters: &mut Counters,
         id: u64,
-        format: Option<SnapshotFormat>,
+        output: Option<(SnapshotFormat, &Walks)>,
     ) {
         let Some((core, tasks)) = env.executor() else {
             return; // the executor is stopping
@@ -219,6 +262,7 @@ impl Data {
             return;
         }
         self.end_snapshot(env, counters);
+        let (format, walks) = output.unzip();
         let compression = Compression::from_directive(env.config.rdbcompression);
         let (records, encoder) = match format {
             Some(SnapshotFormat::Rdb(dialect)) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
@@ -241,6 +285,7 @@ impl Data {
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
             is_repair,
+            walks: walks.filter(|_| !is_repair).cloned(),
             encoder,
             encoded: VecDeque::new(),
             encoded_bytes: 0,
@@ -281,10 +326,7 @@ impl Data {
             return self.digest_turn(env, gates, metrics, io, id);
         }
         if sending.unacknowledged >= threshold!(MAX_UNACKNOWLEDGED_BYTES) {
-            let Some(core) = env.core.upgrade() else { return Turn::Over };
-            let (sender, receiver) = core.tasks.oneshot();
-            sending.waiting = Some(sender);
-            return Turn::Wait(receiver);
+            return sending.wait(env);
         }
         if sending.encoded.is_empty() {
             let turn_bytes = if sending.is_repair { REPAIR_TURN_BYTES } else { threshold!(TURN_BYTES) };
@@ -296,6 +338,7 @@ impl Data {
                 (_, Some(chunk)) => sending.encode(env.id, chunk),
                 (Walk::More, None) if self.keyspace.snapshot_awaits_table() => return Turn::After(MAX_SLEEP),
                 (Walk::More, None) => return self.next_turn(gates),
+                (Walk::Done, None) if !sending.finish_walk(env, io) => return sending.wait(env),
                 (Walk::Done, None) => {
                     self.snapshots.last_took_ms = Some(env.now.steady_ms.saturating_sub(sending.started_ms));
                     post_chunk(io, Chunk { last: true, ..empty_chunk(id, env.id) });

@@ -151,7 +151,8 @@ impl Shard {
         if self.data.is_loading() {
             return Some(Obstacle::Loading);
         }
-        if self.data.snapshots().is_running() {
+        let snapshots = self.data.snapshots();
+        if !snapshots.allows_slot_moves() || snapshots.is_running() && matches!(step, Step::AddShards) {
             return Some(Obstacle::Snapshot);
         }
         let (kept_commands_stay, calls) = match step {

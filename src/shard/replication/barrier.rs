@@ -21,6 +21,7 @@ use crate::shard::role::Loading;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::Ranges;
 use crate::snapshot::SnapshotFormat;
+use crate::snapshot::walks::Walks;
 use crate::transaction::locks::Mode;
 
 /// The socket id for work that no client requested.
@@ -37,6 +38,7 @@ pub(crate) enum BarrierWork {
         format: SnapshotFormat,
         logs: bool,
         stats: Arc<CutStats>,
+        walks: Walks,
     },
     /// Start a digest for GROUP VERIFY. A primary logs `marker` at exactly this place in its stream.
     BeginDigest {

@@ -193,12 +193,12 @@ impl Shard {
     /// Runs this shard's part of a barrier, while all shards are locked.
     pub(super) fn at_barrier(&mut self, io: &mut ShardIo, work: &BarrierWork) {
         match *work {
-            BarrierWork::BeginSnapshot { id, format, logs, ref stats } => {
+            BarrierWork::BeginSnapshot { id, format, logs, ref stats, ref walks } => {
                 if logs && !self.env.role.is_replica() {
                     self.data.log_for_stream(true);
                 }
                 stats.add(&self.env, &self.data);
-                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, Some(format));
+                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, Some((format, walks)));
             }
             BarrierWork::BeginDigest { id, .. } => {
                 self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, None)

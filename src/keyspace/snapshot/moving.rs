@@ -1,0 +1,43 @@
+//! Carries a running snapshot across a slot move. Keys that are still to be written stay so on their new shard, whose
+//! walk returns to them. The move itself writes nothing.
+
+use super::{EPOCH_STEP, SnapshotProgress, Stage, Walk};
+use crate::keyspace::Keyspace;
+use crate::keyspace::segment::Segment;
+
+impl SnapshotProgress {
+    /// Returns the version that segments of a stage have. Each shard numbers its snapshots separately.
+    pub(in crate::keyspace) fn version_of(self, stage: Stage) -> u64 {
+        match stage {
+            Stage::Untouched => self.epoch - EPOCH_STEP,
+            Stage::Open => self.epoch - 1,
+            Stage::Written => self.epoch,
+        }
+    }
+
+    /// Makes a segment of any stage open, so that its marks alone show which entries are written. None may be lent.
+    pub(in crate::keyspace) fn reopen(self, segment: &mut Segment) {
+        match self.stage_of(segment) {
+            Stage::Untouched => _ = segment.clear_marks(),
+            Stage::Open => {}
+            Stage::Written => (0..segment.len()).for_each(|bucket| _ = segment.mark(bucket)),
+        }
+        segment.version = self.version_of(Stage::Open);
+    }
+}
+
+impl Keyspace {
+    /// Makes the walk return to position `at` of a database, which is about to get keys from a table with the cut `from`.
+    pub(in crate::keyspace) fn resume_snapshot(&mut self, db: usize, from: SnapshotProgress, at: u64) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        (snapshot.walk, snapshot.walk_db) = (Walk::More, snapshot.walk_db.min(db));
+        let table = &mut self.tables[db];
+        debug_assert!(table.cut.is_none_or(|cut| cut.db == from.db), "all shards swap databases together");
+        if table.cut.is_none() {
+            // All its keys are written, or newer than the cut.
+            table.set_versions(self.epoch);
+        }
+        table.cut =
+            Some(SnapshotProgress { epoch: self.epoch, db: from.db, at: table.cut.map_or(at, |cut| cut.at.min(at)) });
+    }
+}
