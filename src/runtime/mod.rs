@@ -48,6 +48,7 @@ mod transport;
 mod worker;
 
 pub use descriptor::unread_bytes;
+pub(crate) use io::SharedListeners;
 pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
 pub use mailbox::{Links, Members};
 pub(crate) use placement::CpuOrder;

@@ -3,6 +3,7 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use super::mesh::slow_shards::SlowShards;
 use super::role::{Loading, Role};
 use super::{Shard, Shared};
 use crate::acl;
@@ -30,6 +31,7 @@ pub(crate) struct Env {
     pub loading: Loading,
     /// The start of the tick. While a script or a bundle runs, the Unix time is frozen at its start.
     pub now: Now,
+    pub(super) slow: SlowShards,
     pub(super) core: Weak<Core<Shard>>,
 }
 
@@ -59,7 +61,19 @@ impl Env {
     ) -> Env {
         let (role, loading) = (Role::Primary, Loading::No);
         let live = (0..if config.core_endpoints { slots.shard_count() } else { slots.shards_in_use() }).collect();
-        Env { id, shared, config, commands, slots, live, role, loading, now: Now::read(), core: Weak::new() }
+        Env {
+            id,
+            shared,
+            config,
+            commands,
+            slots,
+            live,
+            role,
+            loading,
+            now: Now::read(),
+            slow: SlowShards::default(),
+            core: Weak::new(),
+        }
     }
 
     /// Returns the environment of a node with one shard and the default configuration.

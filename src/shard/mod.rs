@@ -72,7 +72,7 @@ pub(crate) use shared::Shared;
 
 use self::clients::{group_ports, in_process, output};
 use self::limits::IDLE_POLLS;
-use self::mesh::backpressure;
+use self::mesh::{backpressure, slow_shards};
 use self::transactions::ready_keys::Serving;
 use crate::base::clock;
 use crate::base::write_waits::WaitReason;
@@ -138,6 +138,7 @@ pub(crate) struct Shard {
 /// Starts a shard's background tasks once it is installed on its executor.
 pub(crate) fn start(core: &Rc<Core<Shard>>) {
     attach_executor(core);
+    core.with(|shard, io| _ = shard.env.shared.of(shard.env.id).listeners.set(io.shared_listeners()));
     data::background::start(core);
     if core.with(|shard, _| shard.env.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
@@ -158,6 +159,10 @@ impl Service for Shard {
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
         self.read_clock();
+        self.env.set_busy(true);
+        if self.env.check_slow_shards() && self.env.had_slow_shards() {
+            self.accept_for_slow_shards(io);
+        }
         self.data.begin_eviction_tick(&self.env, &mut self.gates);
         self.resume_waiting(io);
     }
@@ -288,10 +293,20 @@ impl Service for Shard {
         if let Some(interval) = polling {
             io.poll_after(interval);
         }
+        if self.env.had_slow_shards() && (self.transactions.awaits_whole_node() || self.accepts_for_slow_shards()) {
+            // No event signals the end of a slow tick, or a connection at another shard's listener.
+            io.wake_within(slow_shards::CHECK_INTERVAL);
+        }
+        self.env.set_busy(false);
+    }
+
+    fn before_tasks(&mut self) {
+        self.env.set_busy(true);
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
         self.close_log(io);
+        self.env.set_busy(false);
     }
 
     fn stopping(&self) -> bool {

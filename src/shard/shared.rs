@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::clients::memory::ClientTotals;
 use super::data::eviction::{Level, Report};
+use super::mesh::slow_shards::BusySince;
 use super::push::pubsub;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
@@ -24,6 +25,7 @@ use crate::keyspace::AdaptiveNode;
 use crate::keyspace::miss_ratio::Estimator;
 use crate::observe::commandlog;
 use crate::pubsub::Announcements;
+use crate::runtime::SharedListeners;
 use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
@@ -205,6 +207,9 @@ pub(super) struct PerShard {
     pub changes: AtomicU64,
     /// When the shard last showed that it runs, by [`clock::lease_ms`]. 0 until it has started.
     pulse_ms: AtomicU64,
+    pub busy_since: BusySince,
+    /// The shard's listeners, once it has started.
+    pub listeners: OnceLock<SharedListeners>,
     /// Whether the shard has replies that wait in its reply gate.
     pub has_withheld_replies: AtomicBool,
     /// Whether the shard has clients that wait for due moves, such as BLMOVE.

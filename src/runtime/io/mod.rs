@@ -8,14 +8,17 @@ mod driver;
 mod epoll;
 mod idle;
 mod layered;
+mod shared_listeners;
 mod socket_table;
 mod uring;
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
+
+use socket2::SockRef;
 
 use super::descriptor::unread_bytes;
 use super::limits::{FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARED_BUFFER_BYTES};
@@ -28,6 +31,7 @@ use crate::resp::Out;
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
 use epoll::Epoll;
+pub(crate) use shared_listeners::SharedListeners;
 use socket_table::{Listener, SocketTable};
 use uring::Uring;
 
@@ -257,6 +261,9 @@ impl<M> Io<M> {
 
     /// Starts accepting on `listener`. Its connections are reported with `token`.
     pub fn listen(&mut self, token: u32, listener: OwnedFd) {
+        if SockRef::from(&listener).set_nonblocking(true).is_ok() {
+            self.open.shared_listeners.lock().push((token, listener.as_raw_fd()));
+        }
         let place = self.open.listeners.insert(Listener { token, fd: Some(listener) });
         ask!(&mut self.kernel, driver => driver.listen(&mut self.open, place));
     }
@@ -266,12 +273,18 @@ impl<M> Io<M> {
         self.open.listeners.iter().filter_map(|(_, listener)| Some((listener.token, listener.fd.as_ref()?.as_fd())))
     }
 
+    pub(crate) fn shared_listeners(&self) -> SharedListeners {
+        self.open.shared_listeners.clone()
+    }
+
     /// Closes the listeners for which `stays` returns false. Their ports are released immediately.
     pub fn retain_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
         let ends = |listener: &Listener| listener.fd.as_ref().is_some_and(|fd| !stays(listener.token, fd.as_fd()));
         let places: Vec<usize> =
             self.open.listeners.iter().filter(|(_, listener)| ends(listener)).map(|(place, _)| place).collect();
         for place in places {
+            let closed = self.open.listeners[place].fd.as_ref().map(AsRawFd::as_raw_fd);
+            self.open.shared_listeners.lock().retain(|(_, fd)| Some(*fd) != closed);
             ask!(&mut self.kernel, driver => driver.stop_listening(&mut self.open, place));
         }
     }

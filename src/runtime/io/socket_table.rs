@@ -4,7 +4,7 @@ use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 
 use slab::Slab;
 
-use super::SocketId;
+use super::{SharedListeners, SocketId};
 use crate::runtime::descriptor;
 use crate::runtime::socket::Socket;
 
@@ -41,8 +41,15 @@ pub(super) struct SocketTable {
     sockets: Slab<Socket>,
     next_generation: u32,
     pub listeners: Slab<Listener>,
+    pub shared_listeners: SharedListeners,
     /// Whether the executor is shutting down and has stopped receiving.
     pub is_shutting_down: bool,
+}
+
+impl Drop for SocketTable {
+    fn drop(&mut self) {
+        self.shared_listeners.lock().clear();
+    }
 }
 
 impl SocketTable {

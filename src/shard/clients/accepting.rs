@@ -79,7 +79,9 @@ pub(crate) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends:
 fn shard_with_fewest_clients(env: &Env) -> usize {
     let count = |shard: usize| env.shared.of(shard).clients.load(Ordering::Relaxed);
     let (active, avoided) = (env.shared.active_shards(), env.shared.shards.avoided.load(Ordering::Relaxed));
-    (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != env.id)).unwrap_or(env.id)
+    (0..active)
+        .min_by_key(|shard| (env.is_slow(*shard), *shard == avoided, count(*shard), *shard != env.id))
+        .unwrap_or(env.id)
 }
 
 impl Shard {
@@ -87,6 +89,24 @@ impl Shard {
     pub(in crate::shard) fn accept(&mut self, io: &mut ShardIo, arrival: Arrival) {
         if let Some(arrival) = accept(&self.env, &self.access.users, &mut self.metrics.stats.counters, io, arrival) {
             self.on_arrival(io, arrival);
+        }
+    }
+
+    /// Returns whether this is the first active shard that is not slow.
+    pub(in crate::shard) fn accepts_for_slow_shards(&self) -> bool {
+        self.env.id < self.env.shared.active_shards() && (0..self.env.id).all(|shard| self.env.is_slow(shard))
+    }
+
+    /// Accepts the connections that wait at the listeners of slow shards, if that is this shard's job.
+    #[cold]
+    pub(in crate::shard) fn accept_for_slow_shards(&mut self, io: &mut ShardIo) {
+        if !self.accepts_for_slow_shards() || self.env.shared.process.stopping.load(Ordering::Relaxed) {
+            return;
+        }
+        let of_slow = self.env.slow_shards().filter_map(|(shard, _)| self.env.shared.of(shard).listeners.get());
+        let waiting: Vec<_> = of_slow.flat_map(|listeners| listeners.accept(|token| token != LISTENER_SHARD)).collect();
+        for (listener, fd) in waiting {
+            self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener });
         }
     }
 

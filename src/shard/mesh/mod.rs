@@ -19,4 +19,5 @@ pub(crate) mod backpressure;
 pub(crate) mod batches;
 pub(crate) mod held_back;
 pub(crate) mod message;
+pub(crate) mod slow_shards;
 pub(crate) mod tasks;

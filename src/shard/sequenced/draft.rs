@@ -136,6 +136,11 @@ impl Draft {
         self.keys.iter().all(|key| usize::from(key.owner) == shard)
     }
 
+    #[inline]
+    pub(super) fn needs_slow_shard(&self, env: &Env) -> bool {
+        env.slow_shards().any(|(shard, _)| self.keys.iter().any(|key| usize::from(key.owner) == shard))
+    }
+
     /// Returns whether no key is locked or awaited in a way that conflicts.
     pub(super) fn is_free(&self, summaries: &[Arc<LockSummary>]) -> bool {
         Rule::LockCheck.is_omitted()

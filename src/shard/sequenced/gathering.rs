@@ -57,7 +57,10 @@ impl Shard {
         let traits = CombinedFlags::of_flags(self.env.commands.get(call.id).flags);
         let (owner, writes) = (self.env.slots.shard_of(hash.slot), traits.may_propagate());
         let summary = &self.sequenced.summaries[owner];
-        if !summary.is_free(hash.hash, mode_of(traits)) || writes && summary.refuses(Refusal::AllWrites) {
+        if !summary.is_free(hash.hash, mode_of(traits))
+            || writes && summary.refuses(Refusal::AllWrites)
+            || self.env.is_slow(owner)
+        {
             return false;
         }
         let Some(extra_weight) = self.extra_weight(call.id, args, writes) else { return false };
@@ -128,7 +131,9 @@ impl Shard {
     #[inline]
     fn admit_single(&mut self, id: CommandId, args: &Args<'_>) -> Option<usize> {
         let Sequenced { draft, summaries, .. } = &self.sequenced;
-        let is_admitted = draft.is_free(summaries) && !draft.is_write_refused(summaries, Refusal::AllWrites);
+        let is_admitted = draft.is_free(summaries)
+            && !draft.needs_slow_shard(&self.env)
+            && !draft.is_write_refused(summaries, Refusal::AllWrites);
         let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
         Some(items + self.extra_weight(id, args, writes)?)
     }
@@ -170,6 +175,7 @@ impl Shard {
             && !self.gates.cluster
             && client.tracking.is_none()
             && draft.is_free(summaries)
+            && !draft.needs_slow_shard(&self.env)
             && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
             // The bundle, the keys, the log and the stream may each copy the request.
             && transit::may_allocate(4 * request_bytes)

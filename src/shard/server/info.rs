@@ -31,9 +31,24 @@ use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::rebalance::tag_hint::TagHint;
 use crate::shard::{Env, Shard, ShardIo};
 
-/// The sections to which a dormant shard contributes nothing. The others include what it counted or allocated earlier.
-const LIVE_SECTIONS: &[Section] =
-    &[Section::Server, Section::Clients, Section::Replication, Section::Cluster, Section::Keyspace];
+/// The shards whose reports a reply needs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reporters {
+    Own,
+    Live,
+    /// Also the dormant ones, for what they counted or allocated earlier.
+    All,
+}
+
+impl Reporters {
+    fn of(section: Section) -> Reporters {
+        match section {
+            Section::Server | Section::Replication | Section::Cluster => Reporters::Own,
+            Section::Clients | Section::Keyspace => Reporters::Live,
+            _ => Reporters::All,
+        }
+    }
+}
 
 /// The statistics that one shard reports.
 struct Report {
@@ -104,7 +119,11 @@ pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
 async fn render(call: &TaskCall, sections: &Sections) -> Result<String, Error> {
     let mut node = gather(
         call,
-        Section::ALL.into_iter().any(|section| sections.has(section) && !LIVE_SECTIONS.contains(&section)),
+        Section::ALL
+            .into_iter()
+            .filter(|section| sections.has(*section))
+            .map(Reporters::of)
+            .fold(Reporters::Own, Ord::max),
         sections.has(Section::Commandstats) || sections.has(Section::Latencystats),
     )
     .await?;
@@ -127,7 +146,7 @@ pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
         call.on_all(|shard, _| shard.data.purge_memory(&shard.env)).await;
         return call.ok();
     }
-    let stats = gather(&call, true, false).await?.memory;
+    let stats = gather(&call, Reporters::All, false).await?.memory;
     build_reply(call.proto, |out| {
         match name {
             "stats" => memory_report::write_stats(out, &stats),
@@ -146,14 +165,18 @@ struct UsedMemory {
     data: u64,
 }
 
-/// Queries the live shards, or all, and combines the reports.
-async fn gather(call: &TaskCall, with_dormant: bool, with_commands: bool) -> Result<NodeInfo, Error> {
+/// Queries the shards, and combines their reports.
+async fn gather(call: &TaskCall, reporters: Reporters, with_commands: bool) -> Result<NodeInfo, Error> {
     // Read memory use first, because the reports allocate: up to most of a megabyte for a shard that has seen many
     // kinds of commands.
     let used = UsedMemory { used: memory::used_bytes() as u64, data: memory::data_bytes() as u64 };
     let status = replication::status(call).await?;
-    let hold = hold_moves(&call.core).await;
-    let shards = if with_dormant { call.all() } else { call.live().to_vec() };
+    let hold = if reporters == Reporters::Own { None } else { Some(hold_moves(&call.core).await) };
+    let shards = match reporters {
+        Reporters::Own => vec![call.here(|shard, _| shard.env.id)],
+        Reporters::Live => call.live().to_vec(),
+        Reporters::All => call.all(),
+    };
     let mut reports = call.reports(&shards, move |shard, io| shard.report(io, with_commands)).await;
     drop(hold);
     Ok(call.here(|shard, io| {

@@ -22,6 +22,7 @@ mod scripts;
 mod sequenced;
 mod shards;
 mod slot_moves;
+mod slow_shards;
 mod subscriptions;
 mod transactions;
 mod upstream;

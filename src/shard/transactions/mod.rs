@@ -123,6 +123,11 @@ impl Transactions {
             || self.ready_keys.has_runnable()
     }
 
+    /// Returns whether a request for the whole-node lock waits outside the lock table.
+    pub(super) fn awaits_whole_node(&self) -> bool {
+        self.whole_node.has_waiting()
+    }
+
     /// Postpones a batch until the client pause ends. The batch must not have requested any lock.
     pub(super) fn postpone_batch(&mut self, from: usize, batch: Box<Batch>) {
         self.postponed.add_batch(self.locks.next_arrival(), from, batch);

@@ -11,6 +11,7 @@
 //! Invariants
 //! - A request is deferred only until the next long script ends or becomes busy, so a series of scripts cannot starve
 //!   it.
+//! - Requests also wait here for the slow ticks of other shards that began before the first of them arrived.
 //! - The primary's stream is never deferred, because reads on the replica depend on its place in the queues.
 
 use std::collections::VecDeque;
@@ -33,6 +34,8 @@ pub(crate) struct WholeNodeQueue {
     waiting: VecDeque<(Parts, Work)>,
     /// Whether the waiting requests have already waited for one long script. If so, they are not deferred for another.
     is_overdue: bool,
+    /// When a request last found the queue empty.
+    since_ms: u64,
 }
 
 impl WholeNodeQueue {
@@ -63,7 +66,7 @@ impl WholeNodeQueue {
     #[inline]
     pub(super) fn can_begin_next(&self, env: &Env, replication: &Replication) -> bool {
         let Some((_, next)) = self.waiting.front() else { return false };
-        self.current.is_none() && (self.is_overdue || !is_deferred(env, replication, next))
+        self.current.is_none() && !self.defers(env, replication, next)
     }
 
     /// Returns whether a new request may begin without queueing.
@@ -71,8 +74,14 @@ impl WholeNodeQueue {
         if self.current.is_some() || self.has_waiting() {
             return false;
         }
-        self.is_overdue = false;
-        !is_deferred(env, replication, work)
+        (self.is_overdue, self.since_ms) = (false, env.now.steady_ms);
+        !self.defers(env, replication, work)
+    }
+
+    fn defers(&self, env: &Env, replication: &Replication, work: &Work) -> bool {
+        let would_wait = !self.is_overdue && env.shared.scripting.long.is_any_blocking()
+            || env.slow_shards().any(|(_, since_ms)| since_ms < self.since_ms);
+        would_wait && work.can_be_refused(replication)
     }
 
     /// Removes the waiting requests that can be refused, and passes their work to `refuse`.
@@ -85,10 +94,6 @@ impl WholeNodeQueue {
             }
         }
     }
-}
-
-fn is_deferred(env: &Env, replication: &Replication, work: &Work) -> bool {
-    env.shared.scripting.long.is_any_blocking() && work.can_be_refused(replication)
 }
 
 impl Shard {
