@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::Range;
 
+use super::NodeSize;
+
 /// The time constant of the moving averages: older samples fade out over about this time.
 const AVERAGING_MS: u64 = 2_000;
 /// The ratio above which a difference between two values is not noise.
@@ -104,6 +106,7 @@ pub(crate) struct Sample {
     /// The cost of moving all slots, as the number of items (whole table segments or single keys) that would be
     /// transferred between shards.
     pub transfers: usize,
+    pub size: NodeSize,
 }
 
 /// The traffic measured at one shard count, as a moving average of samples.

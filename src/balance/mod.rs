@@ -6,12 +6,14 @@
 //!
 //! Invariants
 //! - A decision gives slots to exactly the first `active` shards, and `active` is in the allowed range.
+//! - Within that range, `active` is at least the [`Floor`] for the size of the data.
 //! - Shards that were needed again soon after a lull are kept through longer lulls.
 //!
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
 
 mod curve;
 mod demand;
+mod floor;
 mod heat;
 mod load;
 mod model;
@@ -25,6 +27,8 @@ mod simulator;
 use std::ops::RangeInclusive;
 
 use crate::slots::SlotMap;
+use floor::Floor;
+pub(crate) use floor::NodeSize;
 use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
 use load::{Load, SETTLED_MS, Window};
 pub(crate) use load::{LoadMetrics, Sample};
@@ -60,6 +64,7 @@ pub(crate) struct Decision {
 pub(crate) struct Balancer {
     window: Window,
     heat: Heat,
+    floor: Floor,
     count: CountChooser,
     /// The earliest time at which the shard count is evaluated again while the load is stable.
     next_check_ms: u64,
@@ -91,13 +96,14 @@ impl Balancer {
         self.heat.add(sample);
         let load = self.window.add(sample);
         let max_shards = (*allowed.end()).clamp(1, current.shard_count());
-        let min_shards = (*allowed.start()).clamp(1, max_shards);
+        let min_shards = self.floor.update(sample.size).max(*allowed.start()).min(max_shards);
         self.fallback.take_if(|(shards, map)| *shards == active && map == current);
         self.is_repairing = self.fallback.is_some();
         let change = match self.fallback {
             Some((shards, _)) => Some((shards.clamp(min_shards, max_shards), Reason::Repair)),
             None if !(min_shards..=max_shards).contains(&active) => {
-                Some((active.clamp(min_shards, max_shards), Reason::Configuration))
+                let reason = if allowed.contains(&active) { Reason::Floor } else { Reason::Configuration };
+                Some((active.clamp(min_shards, max_shards), reason))
             }
             None if min_shards == max_shards => None,
             None => load.and_then(|load| self.next_shard_count(&load, sample, min_shards, max_shards)),
@@ -176,7 +182,8 @@ impl Balancer {
             return None;
         }
         self.next_check_ms = now_ms + SETTLED_MS;
-        let (mut shards, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, max_shards);
+        let (mut shards, mut reason) =
+            self.count.choose(load, self.heat.hottest_share(sample), now_ms, min_shards..=max_shards);
         if shards < MIN_SHARDS_TO_ISOLATE
             && max_shards >= MIN_SHARDS_TO_ISOLATE
             && self.heat.disturbing_slot(now_ms).is_some()
@@ -217,6 +224,7 @@ enum Reason {
     Contention,
     Loss,
     HotSlot,
+    Floor,
     Repair,
     Configuration,
 }
@@ -231,6 +239,7 @@ impl Reason {
             Reason::Contention => "other threads need the processors",
             Reason::Loss => "more cores have not served more",
             Reason::HotSlot => "a hot slot delays the others",
+            Reason::Floor => "a large data set keeps more cores ready",
             Reason::Repair => "the last move did not finish",
             Reason::Configuration => "the configuration demands it",
         }

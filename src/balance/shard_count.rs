@@ -107,7 +107,16 @@ pub(super) struct CountChooser {
 
 impl CountChooser {
     /// Returns the shard count to use, and the reason. `hot` is the hottest slot's share of the command time.
-    pub(super) fn choose(&mut self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
+    pub(super) fn choose(
+        &mut self,
+        load: &Load,
+        hot: f64,
+        now_ms: u64,
+        allowed: RangeInclusive<usize>,
+    ) -> (usize, Reason) {
+        let (min_shards, max_shards) = allowed.into_inner();
+        // Growth cannot be reverted to a count that is no longer allowed.
+        self.baseline.take_if(|baseline| baseline.active < min_shards);
         self.history.retain(|earlier| earlier.has_shape_of(load));
         if !load.is_settled() && (self.settled.take().is_some() || load.follows_step) {
             self.history.clear();
@@ -123,6 +132,7 @@ impl CountChooser {
             self.last_full_speed_ms = now_ms;
         }
         let (shards, reason) = self.target_count(load, hot, now_ms, max_shards);
+        let shards = shards.max(min_shards);
         if let Some(before) = self.count_before_failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
             return (before.min(shards), Reason::Loss);
         }

@@ -34,6 +34,9 @@ struct Node {
     active: usize,
     map: SlotMap,
     keys: usize,
+    bytes: usize,
+    /// The CPUs that count for the floor. With 0, the node has no floor.
+    cpus: usize,
     /// The number of commands that are sampled to find hot slots, per sampling interval and shard.
     heat_samples: usize,
     moves_fail: bool,
@@ -53,6 +56,8 @@ impl Node {
             active: 1,
             map: SlotMap::even_over(1, shards),
             keys: 1_000_000,
+            bytes: 0,
+            cpus: 0,
             heat_samples: 0,
             moves_fail: false,
             now_ms: 0,
@@ -128,6 +133,7 @@ impl Node {
             processors,
             heat,
             transfers: self.keys / KEYS_PER_TRANSFER,
+            size: NodeSize { keys: self.keys, bytes: self.bytes, cpus: self.cpus },
         }
     }
 
@@ -416,7 +422,7 @@ fn nonsensical_metrics_lead_to_valid_decisions() {
             let heat = (0..rng.below(200)).map(|_| ([0, 1, SLOTS - 1][rng.below(3)], 40 << rng.below(15))).collect();
             let Node { now_ms, active, .. } = node;
             let processors = Some(processors).filter(|_| seed % 5 > 0);
-            let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, total, processors, heat, transfers: 0 };
+            let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, total, processors, heat, ..Sample::default() };
             if let Some(decision) = node.balancer.decide(&sample, &node.map, node.allowed.clone()) {
                 node.carry_out(decision);
             }
@@ -454,6 +460,38 @@ fn many_keys_move_only_for_a_lasting_load() {
     assert_eq!(node.changes, 0);
     node.run(Workload::closed(200, 1), 30_000);
     assert_eq!((node.active, node.changes), (4, 1));
+}
+
+#[test]
+fn a_quiet_node_keeps_shards_for_its_data() {
+    let mut node = Node { cpus: 16, ..Node::new(16, 0) };
+    let by_keys = [(7, 0, 1), (8, 0, 2), (7, 0, 2), (8, 0, 2), (6, 0, 1), (200, 0, 8)];
+    let by_bytes = [(0, 0, 1), (8, 6, 6), (8, 5, 6), (8, 3, 3), (0, 50, 8)];
+    for (million_keys, gib, active) in by_keys.into_iter().chain(by_bytes) {
+        (node.keys, node.bytes, node.changes) = (million_keys * 1_000_000, gib << 30, 0);
+        let changes = usize::from(node.active != active);
+        node.run(Workload::open(100.0), 10_000);
+        assert_eq!((node.active, node.changes), (active, changes), "{million_keys} million keys, {gib} GiB");
+    }
+}
+
+#[test]
+fn the_configuration_overrides_the_floor() {
+    let mut node = Node { cpus: 16, bytes: 50 << 30, ..Node::new(16, 0) };
+    for (allowed, active) in [(1..=1, 1), (1..=3, 3), (12..=12, 12), (1..=16, 8), (2..=2, 2)] {
+        node.allowed = allowed;
+        node.run(Workload::open(100.0), 10_000);
+        assert_eq!(node.active, active);
+    }
+}
+
+#[test]
+fn a_rising_and_falling_load_leaves_the_floor_and_returns_to_it() {
+    let mut node = Node { cpus: 16, keys: 16_000_000, ..Node::new(16, 0) };
+    let offered = (1..=300).chain((1..=300).rev()).map(|second| 4e3 * f64::from(second));
+    let served = offered.map(|rate| node.run(Workload::open(rate), 1_000) / rate).sum::<f64>() / 600.0;
+    assert_eq!(node.active, 4);
+    assert!(served > 0.97 && node.changes <= 30, "{served} served, {} changes", node.changes);
 }
 
 #[test]

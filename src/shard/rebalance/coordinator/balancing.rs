@@ -20,6 +20,7 @@ use super::slot_moves::{
     MoveUrgency, add_shards, find_large_slots, move_slots, retire_unused_shards, set_active_shards,
 };
 use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample};
+use crate::base::memory;
 use crate::base::random::random_u64;
 use crate::commands::{Error, Outcome};
 use crate::config::Balance;
@@ -203,19 +204,22 @@ impl Driver {
                 let (counters, background) =
                     (&shard.metrics.stats.counters, shard.data.take_background_eviction_time());
                 let load = shard.load_meter.measure(&shard.env, &shard.clients, counters, io, background);
-                (load, shard.metrics.take_slot_load_samples(), shard.data.transfers())
+                (load, shard.metrics.take_slot_load_samples(), shard.data.transfers(), shard.data.key_count())
             })
         };
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
         let now = *self.measured.insert(Instant::now());
         let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
         for answer in answers {
-            let (load, heat, transfers) = answer.await?;
+            let (load, heat, transfers, keys) = answer.await?;
             busy.push(load.busy);
             sample.total.add(&load, 1.0);
             sample.heat.extend(heat);
             sample.transfers += transfers;
+            sample.size.keys += keys;
         }
+        sample.size.bytes = memory::data_bytes();
+        sample.size.cpus = self.shared.shards.processors.quota();
         if self.core.with(|shard, _| shard.env.shared.replication.upstream_fd.load(Ordering::Relaxed)) >= 0 {
             sample.total.clients += STREAM_WEIGHT_IN_CLIENTS;
         }
