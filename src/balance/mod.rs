@@ -7,6 +7,7 @@
 //! Invariants
 //! - A decision gives slots to exactly the first `active` shards, and `active` is in the allowed range.
 //! - Within that range, `active` is at least the [`Floor`] for the size of the data.
+//! - A move that fails halfway is resumed or left as it is. A failure never reverses it.
 //! - Shards that were needed again soon after a lull are kept through longer lulls.
 //!
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
@@ -18,6 +19,7 @@ mod heat;
 mod load;
 mod model;
 pub(crate) mod polling;
+mod retry;
 mod shard_count;
 #[cfg(test)]
 mod simulated_machine;
@@ -32,6 +34,8 @@ pub(crate) use floor::NodeSize;
 use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
 use load::{Load, SETTLED_MS, Window};
 pub(crate) use load::{LoadMetrics, Sample};
+pub(crate) use retry::StepRetries;
+use retry::UnfinishedMove;
 use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and slots are not worth moving between shards.
@@ -73,10 +77,7 @@ pub(crate) struct Balancer {
     needed_ms: u64,
     released_ms: Option<u64>,
     hold_ms: u64,
-    /// The shard count and the slot map from before a slot move that is in progress or has failed.
-    fallback: Option<(usize, SlotMap)>,
-    /// Whether the last decision only repairs a failed slot move. If so, its success does not reset the retry back-off.
-    is_repairing: bool,
+    unfinished: Option<UnfinishedMove>,
     retry_ms: u64,
     paused_until_ms: u64,
 }
@@ -97,16 +98,16 @@ impl Balancer {
         let load = self.window.add(sample);
         let max_shards = (*allowed.end()).clamp(1, current.shard_count());
         let min_shards = self.floor.update(sample.size).max(*allowed.start()).min(max_shards);
-        self.fallback.take_if(|(shards, map)| *shards == active && map == current);
-        self.is_repairing = self.fallback.is_some();
-        let change = match self.fallback {
-            Some((shards, _)) => Some((shards.clamp(min_shards, max_shards), Reason::Repair)),
-            None if !(min_shards..=max_shards).contains(&active) => {
-                let reason = if allowed.contains(&active) { Reason::Floor } else { Reason::Configuration };
-                Some((active.clamp(min_shards, max_shards), reason))
-            }
-            None if min_shards == max_shards => None,
-            None => load.and_then(|load| self.next_shard_count(&load, sample, min_shards, max_shards)),
+        if let Some(decision) = self.resume_move(current, min_shards, max_shards) {
+            return Some(decision);
+        }
+        let change = if !(min_shards..=max_shards).contains(&active) {
+            let reason = if allowed.contains(&active) { Reason::Floor } else { Reason::Configuration };
+            Some((active.clamp(min_shards, max_shards), reason))
+        } else if min_shards == max_shards {
+            None
+        } else {
+            load.and_then(|load| self.next_shard_count(&load, sample, min_shards, max_shards))
         };
         let is_disturbed = self.disturbing_slot(now_ms).is_some_and(|slot| !current.isolates(slot));
         let decision = match change {
@@ -120,7 +121,7 @@ impl Balancer {
             }
             None => return None,
         };
-        self.fallback.get_or_insert_with(|| (active, current.clone()));
+        self.unfinished = Some(UnfinishedMove::new(current.clone(), decision.clone()));
         Some(decision)
     }
 
@@ -130,7 +131,11 @@ impl Balancer {
     }
 
     pub(crate) fn set_large_slots(&mut self, large: Vec<(u16, usize)>) {
+        let has_changed = large != self.heat.large;
         self.heat.large = large;
+        if has_changed && let Some(UnfinishedMove { target, .. }) = &mut self.unfinished {
+            target.slots = self.heat.map(target.active, target.slots.shard_count());
+        }
     }
 
     /// Returns the best map for `active` shards, given the known hot and large slots.
@@ -148,25 +153,31 @@ impl Balancer {
         self.window.is_settled()
     }
 
-    /// Reports that the move of the last decision has ended. After a failure, a later decision repairs the resulting
-    /// map.
+    /// Reports that the move of the last decision has ended. After a failure, a later decision resumes it.
     pub(crate) fn moved(&mut self, now_ms: u64, succeeded: bool) {
         self.window = Window::default();
         if succeeded {
-            self.fallback = None;
-            if !self.is_repairing {
-                self.retry_ms = 0;
-            }
+            (self.unfinished, self.retry_ms) = (None, 0);
         } else {
             self.retry_ms = (self.retry_ms * 2).clamp(*RETRY_MS.start(), *RETRY_MS.end());
             self.paused_until_ms = now_ms + self.retry_ms;
         }
     }
 
-    /// Reports that the last decision cannot be carried out with this data set. No slot has moved, so no repair is
-    /// needed.
+    /// Reports that the last decision cannot be carried out with this data set. It is not resumed.
     pub(crate) fn refused(&mut self) {
-        (self.fallback, self.released_ms) = (None, None);
+        (self.unfinished, self.released_ms) = (None, None);
+    }
+
+    /// Returns the target of an interrupted move, adapted to the shard counts that are allowed now.
+    fn resume_move(&mut self, current: &SlotMap, min_shards: usize, max_shards: usize) -> Option<Decision> {
+        let unfinished = self.unfinished.take()?.resume(current)?;
+        let target = &mut self.unfinished.insert(unfinished).target;
+        if !(min_shards..=max_shards).contains(&target.active) {
+            target.active = target.active.clamp(min_shards, max_shards);
+            target.slots = self.heat.map(target.active, current.shard_count());
+        }
+        Some(target.clone())
     }
 
     /// Returns a new shard count once the load has justified it for long enough.
@@ -225,7 +236,6 @@ enum Reason {
     Loss,
     HotSlot,
     Floor,
-    Repair,
     Configuration,
 }
 
@@ -240,7 +250,6 @@ impl Reason {
             Reason::Loss => "more cores have not served more",
             Reason::HotSlot => "a hot slot delays the others",
             Reason::Floor => "a large data set keeps more cores ready",
-            Reason::Repair => "the last move did not finish",
             Reason::Configuration => "the configuration demands it",
         }
     }

@@ -507,6 +507,41 @@ fn failed_moves_back_off_and_the_node_recovers() {
     assert_eq!(node.active, 2);
 }
 
+#[test]
+fn an_interrupted_move_is_never_reversed() {
+    let mut node = Node { allowed: 1..=4, heat_samples: 0, moves_fail: true, ..Node::fixed(4, 0) };
+    while node.now_ms < TEN_MINUTES_MS {
+        node.run(Workload::open(100.0), ROUND_MS);
+        assert_eq!(node.map.range_of(0).len(), 4096 + 100 * node.changes);
+    }
+    node.moves_fail = false;
+    node.run(Workload::open(100.0), 61_000);
+    assert_eq!(node.map, SlotMap::even_over(1, 4));
+}
+
+#[test]
+fn a_move_is_resumed_a_bounded_number_of_times() {
+    let mut node = Node { cpus: 4, bytes: 2 << 30, moves_fail: true, ..Node::new(4, 0) };
+    node.run(Workload::open(100.0), TEN_MINUTES_MS);
+    assert_eq!(node.changes, 1 + retry::MAX_RESUMPTIONS as usize);
+    // The load then corrects the uneven map.
+    (node.moves_fail, node.allowed, node.heat_samples) = (false, 1..=2, 128);
+    node.run(Workload::closed(200, 16), 2_000);
+    assert!((7000..9400).contains(&node.map.range_of(0).len()), "{}", node.map);
+}
+
+#[test]
+fn a_resumed_move_respects_new_bounds_and_new_large_slots() {
+    for max_shards in [3, 4] {
+        let mut node = Node { moves_fail: true, ..Node::new(4, 0) };
+        node.run(Workload::closed(200, 1), 1_000);
+        node.balancer.set_large_slots(vec![(10_000, 0)]);
+        (node.moves_fail, node.allowed) = (false, 1..=max_shards);
+        node.run(Workload::closed(200, 1), 1_000);
+        assert_eq!((node.active, node.map.shard_of(10_000), node.changes), (max_shards, 0, 2));
+    }
+}
+
 /// Runs a three-shard node on synthetic samples. Returns the final map and all decisions.
 fn run_scenario(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
     let (mut node, mut decisions) = (Node::new(3, 0), Vec::new());

@@ -127,3 +127,28 @@ fn shares_become_equal_when_balancing_is_turned_off() {
         info_field(&mut conn, "shard3").expect("a line").starts_with("slots=4096,")
     });
 }
+
+#[test]
+fn a_slow_script_does_not_reverse_a_move() {
+    let server = start(&["--shards-active", "4"]);
+    let mut conn = server.conn();
+    // Expiring fields give the move many steps with little data.
+    let fill = "for n = 1, 200 do redis.call('HSETEX', KEYS[1] .. n, 'EX', 100000, 'FIELDS', 1, 'f', 'v') end";
+    for tag in 0..200 {
+        conn.argv(&["EVAL", fill, "1", format!("{{{tag}}}").as_str()]);
+    }
+    assert_eq!(conn.ok("DBSIZE").int(), 40000);
+    conn.ok("CONFIG SET shards-active 0");
+    let (mut reached, mut has_run_script) = (4096, false);
+    wait_until("the first shard has all slots", || {
+        // Polling with INFO would load all shards of a busy machine, and keep them active.
+        let slots = conn.ok("DEBUG CORE-SLOTS").items()[0].int();
+        assert!(slots >= reached, "the first shard went back from {reached} to {slots} slots");
+        if slots > reached && !has_run_script {
+            conn.argv(&["EVAL", "for i = 1, 1e7 do end", "1", "key"]);
+            has_run_script = true;
+        }
+        reached = slots;
+        slots == 16384
+    });
+}

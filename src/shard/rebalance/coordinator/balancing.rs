@@ -4,8 +4,8 @@
 //! Invariants
 //! - No measurement spans a slot move.
 //! - A shard that still has slots counts as active, even after a partial move.
-//! - A move required by the configuration is retried until it succeeds. A load-based move is retried only if the
-//!   balancer suggests it again.
+//! - A move required by the configuration is retried until it succeeds. The balancer's own moves have bounded retries
+//!   (`balance/retry.rs`).
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::polling::PollingDriver;
 use super::slot_moves::{
     MoveUrgency, add_shards, find_large_slots, move_slots, retire_unused_shards, set_active_shards,
 };
-use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample};
+use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample, StepRetries};
 use crate::base::memory;
 use crate::base::random::random_u64;
 use crate::commands::{Error, Outcome};
@@ -261,8 +261,21 @@ impl Driver {
         {
             return self.balancer.refused();
         }
-        let has_moved = self.apply_decision(decision, MoveUrgency::Optional).await;
-        self.balancer.moved(self.now_ms(), has_moved);
+        let outcome = self.move_with_retries(&decision.slots).await;
+        self.record(decision, &outcome).await;
+        self.balancer.moved(self.now_ms(), outcome.is_ok());
+    }
+
+    /// Moves slots until the map equals `target`, or one step has used up its retries.
+    async fn move_with_retries(&self, target: &SlotMap) -> Outcome {
+        let mut retries = StepRetries::default();
+        loop {
+            let before = self.core.with(|shard, _| shard.env.slots.clone());
+            let Err(error) = move_slots(&self.core, target, MoveUrgency::Optional).await else { return Ok(()) };
+            let has_advanced = self.core.with(|shard, _| shard.env.slots != before);
+            let pause = retries.pause(has_advanced).ok_or(error)?;
+            self.core.tasks.sleep(pause).await;
+        }
     }
 
     /// Refreshes the list of slots that are too large to move. Returns whether it changed.
