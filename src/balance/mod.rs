@@ -52,6 +52,9 @@ const CONTENTION_MS: u64 = 10_000;
 const TRANSFERS_PER_MS: u64 = 1_000;
 /// Slots move only if the current load has lasted at least this many times as long as the move would take.
 const MIN_LOAD_AGE_PER_MOVE_TIME: u64 = 4;
+/// The factor that applies instead to growth from a floor of several shards. The floor has already limited the cost of
+/// that move and of its reversal, and the node is large enough that the full wait would take many seconds.
+const MIN_LOAD_AGE_PER_MOVE_TIME_AT_FLOOR: u64 = 1;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 
@@ -206,8 +209,10 @@ impl Balancer {
             self.needed_ms = now_ms;
         }
         let is_lull = shards < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
+        let is_at_floor = min_shards > 1 && active == min_shards;
+        let move_times = if is_at_floor { MIN_LOAD_AGE_PER_MOVE_TIME_AT_FLOOR } else { MIN_LOAD_AGE_PER_MOVE_TIME };
         if shards == active
-            || load.age_ms < MIN_LOAD_AGE_PER_MOVE_TIME * estimate_move_ms(sample.transfers, active, shards)
+            || load.age_ms < move_times * estimate_move_ms(sample.transfers, active, shards)
             || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {

@@ -23,6 +23,16 @@ const DRIFT: f64 = 0.07;
 const COUNTING: f64 = 0.03;
 /// The fraction of the drift that remains after one sampling interval. Drift lasts about 10 s.
 const DRIFT_KEPT: f64 = 0.99;
+/// The usual size of one step of a slot move.
+const TRANSFERS_PER_STEP: u64 = 3 * 1024;
+/// The assumed time to quiesce a large node for a step, and the time until a step fails. Both include the equally long
+/// pause after the step.
+const QUIESCE_MS: u64 = 2;
+const FAILED_STEP_MS: u64 = 16;
+/// How long the script that makes a step fail runs.
+const SLOW_SCRIPT_MS: u64 = 100;
+/// The share of a busy shard that a save takes, as in `snapshot/pace.rs`.
+const SAVE_SHARE: f64 = 0.125;
 
 struct Node {
     balancer: Balancer,
@@ -40,6 +50,9 @@ struct Node {
     /// The number of commands that are sampled to find hot slots, per sampling interval and shard.
     heat_samples: usize,
     moves_fail: bool,
+    /// The share of a move's steps that meet a slow script. With `None`, a move only costs its transfers.
+    failing_steps: Option<f64>,
+    is_saving: bool,
     now_ms: u64,
     changes: usize,
 }
@@ -60,6 +73,8 @@ impl Node {
             cpus: 0,
             heat_samples: 0,
             moves_fail: false,
+            failing_steps: None,
+            is_saving: false,
             now_ms: 0,
             changes: 0,
         }
@@ -103,15 +118,22 @@ impl Node {
     /// Returns a noisy sample. All shards get the same noise, so that it does not average out.
     fn sample(&mut self, load: Workload) -> Sample {
         self.drift = DRIFT_KEPT * self.drift + self.noise(DRIFT * (1.0 - DRIFT_KEPT * DRIFT_KEPT).sqrt());
-        let speed = (self.drift + self.noise(JITTER)).exp();
+        let for_clients = if self.is_saving { 1.0 - SAVE_SHARE } else { 1.0 };
+        let speed = for_clients * (self.drift + self.noise(JITTER)).exp();
         // A slower machine is simulated by raising the open-loop request rate. Round the rate to steps of 8%, so that
         // few distinct states need simulating.
         let offered = (((load.offered / speed).ln() / 0.08).round() * 0.08).exp();
-        let State { mut total, idle } = self.state(Workload { offered, ..load });
+        let State { mut total, mut idle } = self.state(Workload { offered, ..load });
         for count in [&mut total.commands, &mut total.reads, &mut total.keys, &mut total.batches, &mut total.parks] {
             *count *= speed * (1.0 + self.noise(COUNTING));
         }
-        total.executing *= 1.0 + self.noise(COUNTING);
+        total.executing *= for_clients * (1.0 + self.noise(COUNTING));
+        if self.is_saving {
+            // A save takes most of a lightly loaded shard, and the load meter counts that as busy time.
+            let (shards, serving) = (self.active as f64, for_clients * total.busy);
+            let busy = serving + (shards - 5.0 * serving).max(SAVE_SHARE * shards);
+            (total.busy, idle) = (busy, idle + total.busy - busy);
+        }
         // The queue length is sampled at one instant.
         total.queued =
             (total.queued + self.noise(total.queued.sqrt() / 2.0 + JITTER * total.queued)).clamp(0.0, total.clients);
@@ -147,11 +169,25 @@ impl Node {
         let shift = |shard| u64::from(self.map.range_of(shard).end.abs_diff(reached.range_of(shard).end));
         let farthest = (0..reached.shard_count()).map(shift).max().unwrap();
         let transfers = (self.keys / KEYS_PER_TRANSFER) as u64 * farthest / u64::from(SLOTS);
-        self.now_ms += transfers / TRANSFERS_PER_MS + SPREAD_MS;
+        self.now_ms += transfers / TRANSFERS_PER_MS + self.step_delays_ms(transfers) + SPREAD_MS;
         self.active = reached.shards_in_use();
         self.map = reached;
         self.changes += 1;
         self.balancer.moved(self.now_ms, !self.moves_fail);
+    }
+
+    /// Returns the time that a move spends on quiescing the node and on retrying steps.
+    fn step_delays_ms(&mut self, transfers: u64) -> u64 {
+        let Some(failing) = self.failing_steps else { return 0 };
+        let mut retries = StepRetries::default();
+        let step = |_| {
+            let (fails, mut waited_ms) = (uniform(&mut self.rng) < failing, 0);
+            while fails && waited_ms < SLOW_SCRIPT_MS {
+                waited_ms += FAILED_STEP_MS + retries.pause(waited_ms == 0).unwrap().as_millis() as u64;
+            }
+            waited_ms + QUIESCE_MS
+        };
+        (0..transfers.div_ceil(TRANSFERS_PER_STEP)).map(step).sum()
     }
 
     /// Returns how far throughput and CPU time per request fall short of the best.
@@ -492,6 +528,57 @@ fn a_rising_and_falling_load_leaves_the_floor_and_returns_to_it() {
     let served = offered.map(|rate| node.run(Workload::open(rate), 1_000) / rate).sum::<f64>() / 600.0;
     assert_eq!(node.active, 4);
     assert!(served > 0.97 && node.changes <= 30, "{served} served, {} changes", node.changes);
+}
+
+/// Returns a node with 200 million keys in 50 GiB on 64 CPUs, which has been idle for an hour since it loaded them.
+fn large_idle_node(seed: u64, states: HashMap<Vec<u64>, State>) -> Node {
+    let mut node = Node {
+        machine: Machine::measured(64),
+        states,
+        allowed: 1..=63,
+        keys: 200_000_000,
+        bytes: 50 << 30,
+        cpus: 64,
+        heat_samples: 0,
+        failing_steps: Some(0.005),
+        ..Node::fixed(63, seed)
+    };
+    node.run(Workload::open(100.0), 6 * TEN_MINUTES_MS);
+    node
+}
+
+/// With the default save points, the burst's first write starts a save, which outlasts the test. The peak is the rate
+/// of all shards during that save. The save's share cancels out of the ratios, but the balancer sees it in its samples.
+#[test]
+fn a_large_idle_node_serves_half_of_a_burst_at_once_and_nine_tenths_in_five_seconds() {
+    let (mut states, mut runs, mut late) = (HashMap::new(), 0, 0);
+    for (seed, pipeline) in seeds().flat_map(|seed| [(seed, 1), (seed, 16)]) {
+        let (mut node, load) = (large_idle_node(seed, states), Workload::closed(2000, pipeline));
+        let peak = simulate_fixed_shard_count(node.machine, load, 63).commands;
+        let share = |node: &mut Node| node.state(load).total.commands / peak;
+        let (start_ms, at_once, mut reached_ms) = (node.now_ms, share(&mut node), 0);
+        node.is_saving = true;
+        while node.now_ms < start_ms + 30_000 {
+            let (was_short, changes) = (share(&mut node) < 0.9, node.changes);
+            node.run(load, ROUND_MS);
+            // Any move lowers the rate while it lasts.
+            if was_short || node.changes > changes {
+                reached_ms = node.now_ms - start_ms;
+            }
+        }
+        let (at_last, unsaved) = (share(&mut node), 1.0 - SAVE_SHARE);
+        println!(
+            "pipeline {pipeline}: {at_once:.3} of the peak at once, {at_last:.3} from {reached_ms} ms on {} shards \
+             ({:.3} and {:.3} of the peak without a save)",
+            node.active,
+            at_once * unsaved,
+            at_last * unsaved
+        );
+        assert!(at_once >= 0.5 && at_last >= 0.9);
+        (states, runs, late) = (node.states, runs + 1, late + u32::from(reached_ms > 5_000));
+    }
+    println!("{late} of {runs} runs take more than 5 s");
+    assert!(late <= runs / 20);
 }
 
 #[test]
