@@ -160,6 +160,8 @@ pub(crate) struct Snapshots {
     pub(super) aborted: Option<u64>,
     /// Duration of the last complete snapshot.
     last_took_ms: Option<u64>,
+    /// The CPU time of the snapshot task that the balancer has not seen yet.
+    cpu_time: Duration,
 }
 
 impl Snapshots {
@@ -222,14 +224,17 @@ async fn send(core: Rc<Core<Shard>>, id: u64, mut sprints: Option<Sprints>) {
     let (mut pace, mut ended_at, mut ended_cpu) = (Pace::default(), Instant::now(), cpu_time());
     loop {
         let began_cpu = cpu_time();
+        let mut own_since = ended_cpu;
         let (turn, commands) = core.with(|shard, io| {
             if Duration::from_nanos(shard.metrics.idle_nanoseconds()) < ended_at.elapsed() {
                 pace.note_commands(began_cpu.saturating_sub(ended_cpu));
+                own_since = began_cpu;
             }
             let turn = shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id);
             (turn, shard.metrics.stats.counters.commands_processed)
         });
         (ended_at, ended_cpu) = (Instant::now(), cpu_time());
+        core.with(|shard, _| shard.data.snapshots.cpu_time += ended_cpu.saturating_sub(own_since));
         let is_sprint = sprints.as_mut().is_some_and(|sprints| sprints.is_on(clock::lease_us(), commands));
         match turn {
             Turn::Again => core.tasks.turn().await,
@@ -300,6 +305,11 @@ impl Data {
             counted: SnapshotStats::default(),
         });
         tasks.spawn(send(core, id, sprints));
+    }
+
+    /// Returns the CPU time that snapshots have taken since the last call.
+    pub(crate) fn take_snapshot_time(&mut self) -> Duration {
+        std::mem::take(&mut self.snapshots.cpu_time)
     }
 
     /// Gives snapshot `id` the names of its keys, unless it has ended.

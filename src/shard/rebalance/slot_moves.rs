@@ -35,6 +35,7 @@ pub(crate) enum Obstacle {
     Commands,
     /// Clients are paused, or are not reading their replies.
     Clients,
+    /// A repair or a digest is running. Any other snapshot only keeps new shards from joining.
     Snapshot,
     Loading,
 }

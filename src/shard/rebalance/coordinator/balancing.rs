@@ -144,7 +144,7 @@ impl Driver {
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.env.slots.clone());
-                if self.core.with(|shard, _| is_load_representative(&shard.env, &shard.data))
+                if self.core.with(|shard, _| is_load_representative(&shard.env, &shard.data, &sample))
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
                     self.try_decision(decision).await;
@@ -201,8 +201,10 @@ impl Driver {
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure = |id| {
             ask(&self.core, id, |shard, io| {
-                let (counters, background) =
-                    (&shard.metrics.stats.counters, shard.data.take_background_eviction_time());
+                let (counters, background) = (
+                    &shard.metrics.stats.counters,
+                    shard.data.take_background_eviction_time() + shard.data.take_snapshot_time(),
+                );
                 let load = shard.load_meter.measure(&shard.env, &shard.clients, counters, io, background);
                 (load, shard.metrics.take_slot_load_samples(), shard.data.transfers(), shard.data.key_count())
             })
@@ -364,10 +366,11 @@ impl Driver {
     }
 }
 
-/// Returns whether the measured load is a sound basis for a balancing decision. It is not during a snapshot, which
-/// consumes idle time and blocks slot moves. Nor is it while a replica awaits its first sync, which all shards should
-/// help to load.
-fn is_load_representative(env: &Env, data: &Data) -> bool {
+/// Returns whether the measured load is a sound basis for a balancing decision. It is not while a snapshot fills most of
+/// the shards' time or blocks slot moves. Nor is it while a replica awaits its first sync, which all shards should help
+/// to load.
+fn is_load_representative(env: &Env, data: &Data, sample: &Sample) -> bool {
+    let is_busy = 2.0 * sample.total.busy >= sample.active as f64;
     let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
-    !data.snapshots().is_running() && !awaits_data
+    (is_busy || !data.snapshots().is_running()) && data.snapshots().allows_slot_moves() && !awaits_data
 }

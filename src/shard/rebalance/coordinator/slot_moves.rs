@@ -9,7 +9,7 @@
 //! - No command sees half of a move. None is lost, runs twice or overtakes another command of its client.
 //! - Clients keep watching, tracking or blocking on a moved key, and its TTL is unchanged.
 //! - Large moves run in several steps ([`TRANSFERS_PER_STEP`]). After each, clients get as much time as the step took.
-//! - A move is abandoned if work in flight does not finish in time ([`MoveUrgency`]), or during a snapshot or a load.
+//! - A move is abandoned if work in flight does not finish in time ([`MoveUrgency`]), or at a lasting [`Obstacle`].
 //!   Commands then resume, and the slots not yet moved stay where they are.
 //! - While a long script runs, a move is refused without holding back any command.
 //!
@@ -169,7 +169,7 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Res
     if on_all(core, move |shard, _| shard.scripts.has_script_older_than(need.drain_timeout())).await.contains(&true) {
         return Err(LONG_SCRIPT_ERROR);
     }
-    // Check first, without stalling any client, for obstacles that will last, such as a snapshot or a client pause.
+    // Check first, without stalling any client, for obstacles that will last, such as a load or a client pause.
     let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
     let lock = match early {
         Some(obstacle) => Err(obstacle.error()),
