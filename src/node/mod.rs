@@ -260,7 +260,7 @@ struct Node {
 
 impl Node {
     /// Handles requests to start shards, and returns when all executors have exited. Between requests it watches the
-    /// container's memory limit, so that no shard has to read files.
+    /// container's limits, so that no shard has to read files.
     fn run(mut self, requests: &mpsc::Receiver<Request>) -> Result<(), String> {
         loop {
             match requests.recv_timeout(cgroup::REFRESH_INTERVAL) {
@@ -268,7 +268,10 @@ impl Node {
                 Ok(Request::Start { config, members, reply }) => drop(reply.send(self.start_shards(config, members))),
                 Ok(Request::Joined(executors)) => self.executors.append(executors),
                 Ok(Request::End) | Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => cgroup::refresh(),
+                Err(RecvTimeoutError::Timeout) => {
+                    cgroup::refresh();
+                    self.shared.shards.processors.read_quota();
+                }
             }
         }
         self.executors.join()

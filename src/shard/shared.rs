@@ -83,7 +83,7 @@ pub(crate) struct Shards {
     pub poll_interval_us: AtomicU64,
     /// Whether a slot move between shards is in progress.
     pub moves_slots: AtomicBool,
-    pub(super) processors: Processors,
+    pub processors: Processors,
     /// The slot map at start-up.
     pub initial_slots: SlotMap,
 }

@@ -198,6 +198,7 @@ impl Shard {
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
         reconfigure::follow_memory_limit(&self.env);
+        reconfigure::follow_cpu_quota(&self.env, &mut self.coordinator);
         self.data.log_importing_slots_if_due(&self.env, &self.pauses);
         self.scripts.maintain();
         self.data.maintain_compression(&self.env);

@@ -216,6 +216,31 @@ pub(in crate::shard) fn follow_memory_limit(env: &Env) {
     }
 }
 
+/// Adds shards after the container's CPU quota has risen, unless `shards` fixes their number.
+pub(in crate::shard) fn follow_cpu_quota(env: &Env, coordinator: &mut Coordinator) {
+    if env.id == 0
+        && coordinator.has_quota_risen(env.shared.shards.processors.quota())
+        && env.config.shards == 0
+        && let Some((core, tasks)) = env.executor()
+    {
+        let add = |core: Rc<Core<Shard>>| async move {
+            let config = core.with(|shard, _| shard.env.config.clone());
+            match add_shards::start(&core, &config).await {
+                Ok(None) => {}
+                Ok(newcomers) => {
+                    balancing::start(&core);
+                    core.with(|shard, _| shard.coordinator.set_pending_shards(newcomers));
+                }
+                Err(reason) => warn!("The CPU quota has risen, but no shard can be added: {reason}"),
+            }
+        };
+        tasks.spawn(async move {
+            // `None` means that the process is exiting.
+            let _ = with_config_lock(&core, add).await;
+        });
+    }
+}
+
 /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
 pub(in crate::shard) fn check_tls_files(env: &Env, coordinator: &mut Coordinator) {
     let interval_ms = u64::from(env.config.tls_auto_reload_interval) * 1000;

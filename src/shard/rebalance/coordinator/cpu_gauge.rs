@@ -1,6 +1,7 @@
 //! Estimates how many CPUs are available to the shards: those in use plus idle ones, within the affinity mask and the
 //! cgroup quota.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::runtime::available_cpus;
@@ -10,19 +11,33 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(crate) struct Processors {
     cpus: Vec<usize>,
-    quota: usize,
+    quota: AtomicUsize,
 }
 
 impl Processors {
     /// Reads the process's CPU mask and quota. Must be called on a thread that is not pinned.
     pub(crate) fn of_process() -> Processors {
         let cpus = available_cpus();
-        Processors { quota: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
+        let processors = Processors { quota: cpus.len().into(), cpus };
+        processors.read_quota();
+        processors
+    }
+
+    /// Reads the quota from its files. Must be called on a thread that is not pinned.
+    pub(crate) fn read_quota(&self) {
+        // Without a free descriptor, the standard library would report that there is no quota.
+        let is_short_of_files =
+            |error: std::io::Error| matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE));
+        if let Ok(quota) = std::thread::available_parallelism()
+            && !std::fs::File::open("/proc/self/cgroup").is_err_and(is_short_of_files)
+        {
+            self.quota.store(quota.get().min(self.cpus.len()), Ordering::Relaxed);
+        }
     }
 
     /// Returns the number of CPUs that the process may keep busy.
-    pub(super) fn quota(&self) -> usize {
-        self.quota
+    pub(crate) fn quota(&self) -> usize {
+        self.quota.load(Ordering::Relaxed)
     }
 
     /// Returns the total idle time of the process's CPUs, or `None` if the kernel does not report it.
@@ -48,7 +63,7 @@ impl CpuGauge {
     }
 
     pub(crate) fn read(&mut self, processors: &Processors) {
-        let (now, quota) = (Instant::now(), processors.quota as f64);
+        let (now, quota) = (Instant::now(), processors.quota() as f64);
         let idle = processors.idle_seconds();
         self.available = idle.map_or(Some(quota), |idle| {
             self.last.map(|(then, before)| quota.min((self.used + idle - before) / (now - then).as_secs_f64()))

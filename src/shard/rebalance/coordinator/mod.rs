@@ -21,6 +21,7 @@ pub(in crate::shard) struct Coordinator {
     balance_info: BalanceInfo,
     /// Shards waiting to join the node.
     pending_shards: Option<PendingShards>,
+    cpu_quota: Option<usize>,
     config_lock: config_lock::ConfigLock,
     /// When the TLS files were last checked for changes; `u64::MAX` during a check.
     tls_checked_ms: u64,
@@ -53,6 +54,11 @@ impl Coordinator {
     /// Returns the node's shard count once the pending shards have joined, if there are any.
     pub(crate) fn planned_shards(&self) -> Option<usize> {
         self.pending_shards.as_ref().map(PendingShards::shards)
+    }
+
+    /// Records the CPU quota, and returns whether it has risen since the last call.
+    pub(crate) fn has_quota_risen(&mut self, quota: usize) -> bool {
+        self.cpu_quota.replace(quota).is_some_and(|before| quota > before)
     }
 
     /// Returns whether a check of the TLS files is due, and if so records that it has begun. An interval of 0 turns
