@@ -294,7 +294,13 @@ fn replication_and_persistence() -> Table {
         .row(
             "commands from the primary that shards have not executed; their size",
             format!("{}; {}", apply::IN_FLIGHT_UNITS, bytes(apply::IN_FLIGHT_BYTES)),
-            "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a command.",
+            format!(
+                "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a \
+                 command. Reads wait for them, so a command of unbounded cost counts {} times, and one like \
+                 `ZUNIONSTORE` {} times.",
+                apply::UNBOUNDED_STEPS,
+                apply::NEW_VALUE_STEPS
+            ),
         )
         .row(
             "waves of those commands that shards have been given; commands in one",
