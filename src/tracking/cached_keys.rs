@@ -4,7 +4,7 @@
 //! Invariants
 //! - A key that a tracking client has begun to read is in the filter until no client tracks. Other keys may appear to
 //!   be in it too.
-//! - The version rises after a key has entered the filter, and before its read takes effect.
+//! - A key enters before its read takes effect. So a write that has its place and then misses the key precedes the read.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -27,14 +27,13 @@ pub(crate) struct CachedKeys {
     /// Allocated by the first read.
     words: OnceLock<&'static [AtomicU64]>,
     has_keys: AtomicBool,
-    version: AtomicU64,
     hasher: RandomState,
 }
 
 impl CachedKeys {
     #[inline]
     pub(crate) fn has_clients(&self) -> bool {
-        self.clients.load(Relaxed) > 0
+        self.clients.load(SeqCst) > 0
     }
 
     pub(crate) fn add_client(&self) {
@@ -54,18 +53,12 @@ impl CachedKeys {
         !self.has_keys.load(SeqCst)
     }
 
-    #[inline]
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(SeqCst)
-    }
-
     pub(crate) fn add(&self, key: &[u8]) {
         let (at, bits) = self.bits_of(key);
         let word = &self.words.get_or_init(new_words)[at];
         if word.load(SeqCst) & bits != bits || self.is_empty() {
             word.fetch_or(bits, SeqCst);
             self.has_keys.store(true, SeqCst);
-            self.version.fetch_add(1, SeqCst);
         }
     }
 

@@ -91,7 +91,7 @@ impl Placement {
     pub(super) fn place(&self) -> Option<Place> {
         loop {
             match self.state.load(SeqCst) {
-                // The sender is within `take_place`, which is a few instructions long and cannot block.
+                // The sender is within `take_place_if`, which is short and cannot block.
                 PLACING => yield_now(),
                 PLACED => return Some(self.taken()),
                 _ => return None,

@@ -23,6 +23,7 @@ use crate::session::client::PauseReason;
 use crate::shard::limits::BUNDLE_OFFERS;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::tracking::Tracking;
 use crate::shard::transactions::Work;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
@@ -65,8 +66,7 @@ impl Shard {
         }
         let is_allowed =
             !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
-        let mut version = self.env.shared.tracking.cached.version();
-        let needs_locks = self.invalidates_without_locks(&bundle, bundle.traits, &bundle.batch().requests);
+        let needs_locks = invalidates_without_locks(&self.env, &self.tracking, &bundle, &bundle.batch().requests);
         if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
@@ -75,10 +75,9 @@ impl Shard {
                 return self.sequenced.recycle(bundle);
             }
             bundle.is_logged = bundle.writes && self.data.log().is_on();
-            let Err(withdrawn) = self.sequenced.offer(&self.env, &mut self.metrics, io, bundle, version) else {
+            let Err(withdrawn) = self.sequenced.offer(&self.env, &self.tracking, &mut self.metrics, io, bundle) else {
                 return;
             };
-            version = self.env.shared.tracking.cached.version();
             bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
         }
     }
@@ -113,7 +112,7 @@ impl Shard {
         for unit in &bundle.units_by_reply(&self.env.commands).collect::<Vec<_>>() {
             self.draft_unit(bundle, unit);
             let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
-                || self.invalidates_without_locks(bundle, unit.traits, bundle.requests(unit));
+                || invalidates_without_locks(&self.env, &self.tracking, bundle, bundle.requests(unit));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
@@ -132,14 +131,6 @@ impl Shard {
             transaction => kept.transaction = transaction,
         }
         kept
-    }
-
-    /// Returns whether some requests of a bundle without locks write a key that a client may cache.
-    #[inline]
-    fn invalidates_without_locks(&self, bundle: &Bundle, traits: CombinedFlags, requests: &[Request]) -> bool {
-        may_invalidate(&self.env, traits)
-            && bundle.transaction.is_none()
-            && self.tracking.writes_cached_key(&self.env, bundle.batch(), requests)
     }
 
     fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
@@ -202,14 +193,14 @@ impl Shard {
 
 impl Sequenced {
     /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked, or
-    /// may have been cached since the filter of cached keys had `version`.
+    /// has just been read by a tracking client.
     fn offer(
         &mut self,
         env: &Env,
+        tracking: &Tracking,
         metrics: &mut Metrics,
         io: &mut ShardIo,
         mut bundle: Bundle,
-        version: u64,
     ) -> Result<(), Arc<Bundle>> {
         (bundle.sender, bundle.now_ms) = (env.id, env.now.unix_ms);
         let (bundle, shared) = (Arc::new(bundle), &env.shared);
@@ -221,13 +212,9 @@ impl Sequenced {
         if let Some(key) = self.key_read_at_next_offer.take() {
             shared.tracking.cached.add(key.as_bytes());
         }
-        let is_current = || {
-            shared.tracking.cached.version() == version
-                || bundle.transaction.is_some()
-                || !may_invalidate(env, bundle.traits)
-        };
-        let is_placed =
-            is_free && bundle.placement.take_place_if(bundle.is_logged, &shared.sequencer, &shared.tickets, is_current);
+        let is_uncached = || !invalidates_without_locks(env, tracking, &bundle, &bundle.batch().requests);
+        let is_placed = is_free
+            && bundle.placement.take_place_if(bundle.is_logged, &shared.sequencer, &shared.tickets, is_uncached);
         if is_placed {
             self.in_flight += 1;
             self.forecast.on_placed(bundle.read_keys);
@@ -270,6 +257,14 @@ impl Sequenced {
 /// Returns whether commands may cause invalidations that have to precede their clients' later commands.
 fn may_invalidate(env: &Env, traits: CombinedFlags) -> bool {
     traits.may_propagate() && env.shared.has_tracking_clients() && env.config.shards_pipeline_order
+}
+
+/// Returns whether some requests of a bundle without locks write a key that a client may cache.
+#[inline]
+fn invalidates_without_locks(env: &Env, tracking: &Tracking, bundle: &Bundle, requests: &[Request]) -> bool {
+    may_invalidate(env, bundle.traits)
+        && bundle.transaction.is_none()
+        && tracking.writes_cached_key(env, bundle.batch(), requests)
 }
 
 fn is_paused_for(gates: &Gates, traits: CombinedFlags) -> bool {
