@@ -235,7 +235,7 @@ impl Incoming {
         self.placed.iter_mut()
     }
 
-    fn pending(&self) -> impl Iterator<Item = &Pending> {
+    fn pending(&self) -> impl DoubleEndedIterator<Item = &Pending> {
         self.placed.iter().map(|(_, pending)| pending).chain(&self.offered)
     }
 
@@ -277,7 +277,9 @@ impl Incoming {
         }
         self.receive();
         let conflicts = |offer: &Offer| !offer.has_locks() && !offer.is_free(self.shard, summary);
-        self.pending().filter(|pending| conflicts(&pending.offer)).map(|pending| pending.arrival).max()
+        self.pending().rfold(None, |last, pending| {
+            if Some(pending.arrival) > last && conflicts(&pending.offer) { Some(pending.arrival) } else { last }
+        })
     }
 
     /// Returns whether all bundles up to an arrival number have run or were withdrawn.
