@@ -2,6 +2,7 @@
 //!
 //! Only the clients that need such a shard should wait for it. Until its tick ends:
 //! - Its commands stay out of bundles, which would hold the replies of other clients and a place in the log.
+//! - Commands that also need other shards get bundles of their own, because locks would block their other keys.
 //! - Later requests for the whole-node lock wait outside the lock table.
 //! - It gets no new clients, and another shard accepts at its listeners.
 //!

@@ -196,6 +196,7 @@ pub(crate) struct Bundle {
     pub(super) transaction: Option<usize>,
     /// Whether these are one client's units after a diverted one. The parts are stale, so the bundle is never offered.
     pub(super) is_remainder: bool,
+    pub(super) needs_slow_shard: bool,
 
     // Set when the bundle is offered
     pub(super) sender: ExecutorId,
@@ -367,7 +368,7 @@ impl Bundle {
         self.units.clear();
         self.cuts.clear();
         self.owners.clear();
-        (self.keys, self.read_keys, self.traits, self.writes) = Default::default();
+        (self.keys, self.read_keys, self.traits, self.writes, self.needs_slow_shard) = Default::default();
         (self.transaction, self.is_remainder, self.placement, self.finished) = Default::default();
         Some(self)
     }

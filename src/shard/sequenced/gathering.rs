@@ -68,7 +68,7 @@ impl Shard {
         let origin = Origin { touches: call.touches, ..client.origin() };
         let weight = args.len() - 1 + extra_weight;
         client.output.replies.wait_in_sequence(self.env.id, client.output.muted, weight);
-        let bytes = self.sequenced.open_bundle().add_one_key((origin, call.id, args), traits, hash, owner);
+        let bytes = self.sequenced.open_bundle(false).add_one_key((origin, call.id, args), traits, hash, owner);
         client.output.replies.add_request_bytes(bytes);
         self.after_gathering(io, client, [1, 1], traits);
         true
@@ -175,7 +175,6 @@ impl Shard {
             && !self.gates.cluster
             && client.tracking.is_none()
             && draft.is_free(summaries)
-            && !draft.needs_slow_shard(&self.env)
             && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
             // The bundle, the keys, the log and the stream may each copy the request.
             && transit::may_allocate(4 * request_bytes)
@@ -221,11 +220,12 @@ impl Sequenced {
         self.in_flight + self.ready.len() < threshold!(BUNDLES_IN_FLIGHT)
     }
 
-    /// Returns the last ready bundle, after making sure that it has room.
+    /// Returns the last ready bundle, after making sure that it has room. Units that need a slow shard stay apart.
     #[inline]
-    fn open_bundle(&mut self) -> &mut Bundle {
-        if self.ready.last().is_none_or(Bundle::is_full) {
-            let bundle = self.new_bundle();
+    fn open_bundle(&mut self, needs_slow_shard: bool) -> &mut Bundle {
+        if self.ready.last().is_none_or(|last| last.is_full() || last.needs_slow_shard != needs_slow_shard) {
+            let mut bundle = self.new_bundle();
+            bundle.needs_slow_shard = needs_slow_shard;
             self.ready.push(bundle);
         }
         self.ready.last_mut().expect("a bundle is ready")
@@ -241,7 +241,7 @@ impl Sequenced {
         weight: usize,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
-        self.open_bundle();
+        self.open_bundle(self.draft.needs_slow_shard(env));
         let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
         let replies = &mut client.output.replies;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);

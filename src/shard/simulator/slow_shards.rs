@@ -5,7 +5,7 @@ use crate::shard::limits::SLOW_TICK_MS;
 
 #[test]
 fn other_clients_pass_a_slow_shard() {
-    for (waiting, reply) in [("INCR {near}a\nGET far", ":1 $-1 "), ("MSET {near}a 1 far 1", "+OK "), ("DBSIZE", ":1 ")]
+    for (waiting, reply) in [("INCR {near}a\nGET far", ":1 $-1 "), ("MGET near far", "*2 $-1 $-1 "), ("DBSIZE", ":1 ")]
     {
         let mut world = World::new(3);
         let [near, far] = [1, 2].map(|shard| world.key_on(shard));
