@@ -101,7 +101,9 @@ impl Balancer {
         let load = self.window.add(sample);
         let max_shards = (*allowed.end()).clamp(1, current.shard_count());
         let min_shards = self.floor.update(sample.size).max(*allowed.start()).min(max_shards);
-        if let Some(decision) = self.resume_move(current, min_shards, max_shards) {
+        // A burst may have begun since a move to fewer shards was interrupted.
+        let needed = (sample.total.busy.ceil() as usize).min(active);
+        if let Some(decision) = self.resume_move(current, needed.clamp(min_shards, max_shards), max_shards) {
             return Some(decision);
         }
         let change = if !(min_shards..=max_shards).contains(&active) {

@@ -12,6 +12,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::{info, warn};
 
@@ -219,6 +220,8 @@ pub(in crate::shard) fn follow_memory_limit(env: &Env) {
 /// Adds shards after the container's CPU quota has risen, unless `shards` fixes their number.
 pub(in crate::shard) fn follow_cpu_quota(env: &Env, coordinator: &mut Coordinator) {
     if env.id == 0
+        && coordinator.planned_shards().is_none()
+        && !env.shared.shards.moves_slots.load(Ordering::Relaxed)
         && coordinator.has_quota_risen(env.shared.shards.processors.quota())
         && env.config.shards == 0
         && let Some((core, tasks)) = env.executor()

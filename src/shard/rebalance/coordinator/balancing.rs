@@ -58,6 +58,8 @@ struct Driver {
     gauge: CpuGauge,
     /// Time of the last load measurement, or `None` if a later change has made that measurement obsolete.
     measured: Option<Instant>,
+    /// The CPU time that a snapshot took in that measurement.
+    snapshot_time: Duration,
     /// Whether a slot move required by the configuration stopped halfway.
     is_unfinished: bool,
     /// The value of `shards-balance` in the previous balancing round.
@@ -87,6 +89,7 @@ async fn run_balancing_loop(core: Rc<Core<Shard>>) {
         balancer: Balancer::default(),
         gauge: CpuGauge::default(),
         measured: None,
+        snapshot_time: Duration::ZERO,
         is_unfinished: false,
         mode,
         large_slots_ms: 0,
@@ -111,7 +114,8 @@ impl Driver {
         if self.core.with(|shard, _| shard.data.is_loading() || shard.env.role == Role::Restoring) {
             return;
         }
-        if self.core.with(|shard, _| shard.coordinator.pending_shards.is_some()) {
+        if self.core.with(|shard, _| shard.coordinator.pending_shards.is_some() && !shard.data.snapshots().is_running())
+        {
             return self.add_shards().await;
         }
         if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
@@ -144,7 +148,9 @@ impl Driver {
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.env.slots.clone());
-                if self.core.with(|shard, _| is_load_representative(&shard.env, &shard.data, &sample))
+                if self
+                    .core
+                    .with(|shard, _| is_load_representative(&shard.env, &shard.data, &sample, self.snapshot_time))
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
                     self.try_decision(decision).await;
@@ -201,19 +207,20 @@ impl Driver {
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure = |id| {
             ask(&self.core, id, |shard, io| {
-                let (counters, background) = (
-                    &shard.metrics.stats.counters,
-                    shard.data.take_background_eviction_time() + shard.data.take_snapshot_time(),
-                );
+                let (counters, background) =
+                    (&shard.metrics.stats.counters, shard.data.take_background_eviction_time());
                 let load = shard.load_meter.measure(&shard.env, &shard.clients, counters, io, background);
-                (load, shard.metrics.take_slot_load_samples(), shard.data.transfers(), shard.data.key_count())
+                let (heat, data) = (shard.metrics.take_slot_load_samples(), &mut shard.data);
+                (load, heat, data.transfers(), data.key_count(), data.take_snapshot_time())
             })
         };
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
         let now = *self.measured.insert(Instant::now());
         let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
+        self.snapshot_time = Duration::ZERO;
         for answer in answers {
-            let (load, heat, transfers, keys) = answer.await?;
+            let (load, heat, transfers, keys, snapshot_time) = answer.await?;
+            self.snapshot_time += snapshot_time;
             busy.push(load.busy);
             sample.total.add(&load, 1.0);
             sample.heat.extend(heat);
@@ -369,8 +376,8 @@ impl Driver {
 /// Returns whether the measured load is a sound basis for a balancing decision. It is not while a snapshot fills most of
 /// the shards' time or blocks slot moves. Nor is it while a replica awaits its first sync, which all shards should help
 /// to load.
-fn is_load_representative(env: &Env, data: &Data, sample: &Sample) -> bool {
-    let is_busy = 2.0 * sample.total.busy >= sample.active as f64;
+fn is_load_representative(env: &Env, data: &Data, sample: &Sample, snapshot_time: Duration) -> bool {
+    let serves_clients = sample.total.busy * sample.elapsed_ms as f64 >= 2.0 * snapshot_time.as_millis() as f64;
     let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
-    (is_busy || !data.snapshots().is_running()) && data.snapshots().allows_slot_moves() && !awaits_data
+    serves_clients && data.snapshots().allows_slot_moves() && !awaits_data
 }
