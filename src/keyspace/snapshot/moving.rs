@@ -1,7 +1,7 @@
 //! Carries a running snapshot across a slot move. Keys that are still to be written stay so on their new shard, whose
 //! walk returns to them. The move itself writes nothing.
 
-use super::{EPOCH_STEP, SnapshotProgress, Stage, Walk};
+use super::{EPOCH_STEP, SnapshotProgress, Stage, ValueWriter, Walk};
 use crate::keyspace::Keyspace;
 use crate::keyspace::segment::Segment;
 
@@ -27,6 +27,14 @@ impl SnapshotProgress {
 }
 
 impl Keyspace {
+    /// Iterates over the keys whose large values the snapshot shares. Only their own shard can count them as evicted.
+    pub(crate) fn keys_shared_with_snapshot(&self) -> impl Iterator<Item = &[u8]> {
+        self.snapshot.iter().flat_map(|snapshot| &snapshot.large).filter_map(|large| match &large.writer {
+            ValueWriter::Object(writer) if large.evicted.is_none() => Some(writer.key()),
+            ValueWriter::Object(_) | ValueWriter::String(_) => None,
+        })
+    }
+
     /// Makes the walk return to position `at` of a database, which is about to get keys from a table with the cut `from`.
     pub(in crate::keyspace) fn resume_snapshot(&mut self, db: usize, from: SnapshotProgress, at: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };

@@ -196,6 +196,9 @@ impl Snapshots {
     pub(super) fn on_keys_received(&mut self) {
         if let Some(sending) = &mut self.sending {
             sending.walks.iter_mut().for_each(Walks::on_keys_received);
+            if sending.unacknowledged == 0 {
+                sending.granted_ms = clock::steady_ms();
+            }
             sending.wake();
         }
     }

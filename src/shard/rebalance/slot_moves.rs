@@ -35,7 +35,6 @@ pub(crate) enum Obstacle {
     Commands,
     /// Clients are paused, or are not reading their replies.
     Clients,
-    /// A repair or a digest is running. Any other snapshot only keeps new shards from joining.
     Snapshot,
     Loading,
 }
@@ -153,7 +152,15 @@ impl Shard {
             return Some(Obstacle::Loading);
         }
         let snapshots = self.data.snapshots();
-        if !snapshots.allows_slot_moves() || snapshots.is_running() && matches!(step, Step::AddShards) {
+        let disturbs_snapshot = match step {
+            Step::Move(next) => {
+                let mut shared_keys = self.data.keyspace().keys_shared_with_snapshot();
+                !snapshots.allows_slot_moves()
+                    || self.gates.memory_limit && shared_keys.any(|key| next.shard_of_key(key) != self.env.id)
+            }
+            Step::AddShards => snapshots.is_running(),
+        };
+        if disturbs_snapshot {
             return Some(Obstacle::Snapshot);
         }
         let (kept_commands_stay, calls) = match step {
