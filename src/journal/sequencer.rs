@@ -10,6 +10,7 @@ const ROOM_STEP_BYTES: usize = 64 << 10;
 
 /// State shared by all shards' logs: the batch counter, and backpressure from the control executor.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct Sequencer {
     next: AtomicU64,
     /// The total size of the batches that shards have sent and that the control executor has not merged yet.

@@ -544,6 +544,11 @@ impl<M> Io<M> {
         self.mailboxes.outbox_len(to)
     }
 
+    /// Returns the highest [`Io::outbox_len`] of any shard.
+    pub(crate) fn longest_outbox(&self) -> usize {
+        self.mailboxes.longest_outbox()
+    }
+
     /// Returns the number of messages from this executor that executor `to` has not taken from its mailbox yet.
     pub fn untaken(&self, to: ExecutorId) -> usize {
         self.mailboxes.untaken(to)

@@ -183,6 +183,8 @@ pub(in crate::runtime) struct Mailboxes<M> {
     id: ExecutorId,
     /// The links, indexed by [`position`].
     links: Vec<Link<M>>,
+    /// The executors whose outboxes are not empty.
+    unsent: Vec<ExecutorId>,
 }
 
 /// Returns an executor's index in the list of all executors. The control executor comes first, so that shards can be
@@ -226,7 +228,11 @@ impl<M> Members<M> {
         Ok(Extension {
             links: (0..present).map(|_| Links(links_from(present))).collect(),
             ends: (present..sleepers.len())
-                .map(|at| Mailboxes { id: at.wrapping_sub(1), links: links_from(0) })
+                .map(|at| Mailboxes {
+                    id: at.wrapping_sub(1),
+                    links: links_from(0),
+                    unsent: Vec::with_capacity(shards),
+                })
                 .collect(),
         })
     }
@@ -291,7 +297,12 @@ impl<M> Mailboxes<M> {
     #[inline]
     pub(in crate::runtime) fn post_lazily(&mut self, to: ExecutorId, message: M) {
         debug_assert_ne!(to, self.id, "a message to oneself is a function call");
-        self.links[position(to)].outbox.push_back(message);
+        let outbox = &mut self.links[position(to)].outbox;
+        if outbox.is_empty() {
+            // The control executor gets a tick's log before any shard gets what follows from it.
+            self.unsent.insert(if to == CONTROL { 0 } else { self.unsent.len() }, to);
+        }
+        outbox.push_back(message);
     }
 
     /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
@@ -308,14 +319,21 @@ impl<M> Mailboxes<M> {
 
     /// Returns whether any message is waiting in an outbox.
     pub(in crate::runtime) fn has_unsent(&self) -> bool {
-        self.links.iter().any(|link| !link.outbox.is_empty())
+        !self.unsent.is_empty()
+    }
+
+    /// Returns the highest [`Mailboxes::outbox_len`] of any shard.
+    #[inline]
+    pub(in crate::runtime) fn longest_outbox(&self) -> usize {
+        self.unsent.iter().filter(|to| **to != CONTROL).map(|to| self.outbox_len(*to)).max().unwrap_or(0)
     }
 
     /// Moves as many messages as fit from the outboxes into the mailboxes. Calls `wake` for each sleeping executor that
     /// received a message. The arguments of `wake` are that executor's eventfd and its ring descriptor, if it has a
     /// ring.
     pub(in crate::runtime) fn flush(&mut self, mut wake: impl FnMut(RawFd, Option<RawFd>)) {
-        for link in self.links.iter_mut().filter(|link| !link.outbox.is_empty()) {
+        self.unsent.retain(|to| {
+            let link = &mut self.links[position(*to)];
             link.is_used = true;
             let mut moved = link.fill_queue();
             if !link.outbox.is_empty() {
@@ -336,7 +354,8 @@ impl<M> Mailboxes<M> {
                     wake(sleeper.signal.fd(), (ring != NO_RING).then_some(ring));
                 }
             }
-        }
+            is_full
+        });
     }
 
     /// Frees the queues that were unused since the last call, so that a burst of messages or a broadcast does not keep

@@ -14,8 +14,8 @@ use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 
 /// Pauses a client if the message queue to any shard is full, or if too many of the client's replies are outstanding.
-pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
-    if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(env, io) {
+pub(in crate::shard) fn apply(clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
+    if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(io) {
         clients.throttle(client);
     }
     client.pause_if_too_much_in_flight();
@@ -35,7 +35,7 @@ pub(in crate::shard) fn release(
     if !clients.has_throttled() && !batches.has_held_back() && gates.writers_wait.is_none() {
         return;
     }
-    if (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || is_bus_behind(*gates, io) {
+    if io.longest_outbox() > OUTBOX_BATCHES / 2 || is_bus_behind(*gates, io) {
         // No event signals that the outbox has drained, so poll.
         io.poll_soon();
         return;
@@ -73,8 +73,8 @@ impl Shard {
     }
 }
 
-pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
-    (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES)
+pub(super) fn is_outbox_full(io: &ShardIo) -> bool {
+    io.longest_outbox() > OUTBOX_BATCHES
 }
 
 /// Returns whether commands from other shards may run. There must be room to queue their keyspace events and write log
@@ -82,7 +82,7 @@ pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
 #[inline]
 pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
     let publishes = env.config.notify_keyspace_events.any();
-    !(gates.writers_wait.is_some() || publishes && is_outbox_full(env, io))
+    !(gates.writers_wait.is_some() || publishes && is_outbox_full(io))
 }
 
 /// Asks other shards to hold or resume a client's commands, depending on its unread output.

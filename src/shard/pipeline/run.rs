@@ -52,7 +52,7 @@ impl Shard {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some((self.env.id, client.socket)));
             self.pubsub.flush_deferred(&mut self.clients, client);
-            backpressure::apply(&self.env, &mut self.clients, io, client);
+            backpressure::apply(&mut self.clients, io, client);
         }
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);

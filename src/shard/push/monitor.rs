@@ -166,6 +166,6 @@ impl Shard {
             write_monitor_line(&self.env, &mut self.clients, &mut self.pubsub, client, &line);
         }
         self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &line);
-        backpressure::apply(&self.env, &mut self.clients, io, client);
+        backpressure::apply(&mut self.clients, io, client);
     }
 }

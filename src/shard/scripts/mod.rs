@@ -302,7 +302,7 @@ impl Shard {
         client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
-        backpressure::apply(&self.env, &mut self.clients, io, client);
+        backpressure::apply(&mut self.clients, io, client);
     }
 
     /// Requests the declared keys of a script that has not started.

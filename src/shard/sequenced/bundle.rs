@@ -136,6 +136,7 @@ impl Output {
 
 /// One owner's share of a bundle.
 #[derive(Default)]
+#[repr(align(64))]
 pub(super) struct Part {
     pub fragments: Vec<Fragment>,
     pub hashes: Vec<KeyHash>,

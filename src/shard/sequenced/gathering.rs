@@ -210,7 +210,7 @@ impl Shard {
         }
         client.pause_if_too_much_in_flight();
         if self.env.config.notify_keyspace_events.any() {
-            backpressure::apply(&self.env, &mut self.clients, io, client);
+            backpressure::apply(&mut self.clients, io, client);
         }
     }
 }

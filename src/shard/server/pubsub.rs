@@ -130,7 +130,7 @@ impl Shard {
         }
         let receivers = self.publisher().publish_for(io, client, kind, args);
         if receivers.is_none() {
-            backpressure::apply(&self.env, &mut self.clients, io, client);
+            backpressure::apply(&mut self.clients, io, client);
         }
         self.finish_publish(client, id, args, started, receivers);
     }

@@ -23,7 +23,7 @@ use crate::shard::limits::{
 };
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Env, Message, ShardIo};
+use crate::shard::{Message, ShardIo};
 
 /// Command batches in transit between this shard and the others.
 #[derive(Default)]
@@ -32,6 +32,8 @@ pub(in crate::shard) struct Batches {
     /// then the heavy (low-priority) clients' batch. This order keeps a client's commands in sequence if it becomes
     /// heavy within a tick.
     outgoing: Vec<[Option<Box<Batch>>; 2]>,
+    /// The shards for which a batch was begun since all were last sent.
+    targets: Vec<usize>,
     /// Empty batches, kept for reuse.
     #[allow(clippy::vec_box)] // batches are sent between shards in boxes
     spare: Vec<Box<Batch>>,
@@ -109,7 +111,10 @@ impl Batches {
     ) -> BatchFill {
         client.output.replies.wait(shard, client.output.muted);
         let outgoing = &mut self.outgoing[shard][usize::from(origin.heavy)];
-        let batch = outgoing.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
+        let batch = outgoing.get_or_insert_with(|| {
+            self.targets.push(shard);
+            self.spare.pop().unwrap_or_default()
+        });
         client.output.replies.add_request_bytes(batch.push(origin, id, args, slot));
         let is_full = batch.requests.len() >= threshold!(BATCH_COMMANDS) || batch.bytes() >= threshold!(BATCH_BYTES);
         if is_full { BatchFill::Full } else { BatchFill::HasRoom }
@@ -134,7 +139,7 @@ impl Batches {
             }
         }
         self.filling_since = None;
-        for shard in 0..self.outgoing.len() {
+        while let Some(shard) = self.targets.pop() {
             self.post(counters, io, shard);
         }
     }
@@ -166,15 +171,11 @@ impl Batches {
     /// Takes the next held-back batch from a queue that `is_due` accepts. Returns `None` under backpressure.
     fn next_held_back(
         &mut self,
-        env: &Env,
         gates: &Gates,
         io: &ShardIo,
         is_due: impl Fn(&Queue) -> bool,
     ) -> Option<(usize, Box<Batch>)> {
-        if !self.has_held_back()
-            || backpressure::is_outbox_full(env, io)
-            || gates.writers_wait.is_some()
-            || gates.lacks_room
+        if !self.has_held_back() || backpressure::is_outbox_full(io) || gates.writers_wait.is_some() || gates.lacks_room
         {
             return None;
         }

@@ -53,7 +53,7 @@ impl Shard {
     #[cold]
     fn run_reads_first(&mut self, io: &mut ShardIo, from: usize, batch: &mut Box<Batch>) {
         rare_path!("reads overtake throttled writes");
-        let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(&self.env, io);
+        let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(io);
         if !has_room || !batch.requests.iter().any(|request| is_read(&self.env, request)) {
             return;
         }
@@ -96,7 +96,7 @@ impl Shard {
         let is_moving = self.gates.moving;
         while !self.client_memory.tick.is_resting()
             && let Some((from, batch)) =
-                self.batches.next_held_back(&self.env, &self.gates, io, |queue| is_moving || queue.has_light())
+                self.batches.next_held_back(&self.gates, io, |queue| is_moving || queue.has_light())
             && self.run_requests(io, from, batch, u64::MAX)
         {}
     }
@@ -105,8 +105,7 @@ impl Shard {
     pub(in crate::shard) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
         while self.fairness.has_slice_left()
             && !self.client_memory.tick.is_resting()
-            && let Some((from, batch)) =
-                self.batches.next_held_back(&self.env, &self.gates, io, |queue| !queue.has_light())
+            && let Some((from, batch)) = self.batches.next_held_back(&self.gates, io, |queue| !queue.has_light())
             && self.run_in_slice(io, from, batch)
         {}
     }
