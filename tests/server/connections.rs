@@ -1,7 +1,7 @@
 //! Connections under stress: slow readers, clients that are killed while they are served, a process out of descriptors.
 
-use crate::common::conn::{Conn, Reply, encode, encode_into};
-use crate::common::{Rng, Server, info_number, line_field, proc, seed, wait_until};
+use crate::common::conn::{Conn, Reply, encode, encode_into, wait_readable};
+use crate::common::{Rng, Server, info_number, line_field, proc, seed, shard_of, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -585,4 +585,31 @@ fn debug_fills_a_database_and_speaks_every_type() {
     assert!(conn.cmd("DEBUG PROTOCOL nonsense").is_error());
     conn.cmd("HELLO 3");
     assert_eq!(conn.cmd("DEBUG PROTOCOL map").items().len(), 6);
+}
+
+#[test]
+fn new_clients_are_served_while_another_shard_runs_a_slow_command() {
+    for slow_shard in [0, 1] {
+        let mut server = Server::basalt(&["--shards", "2"]);
+        if !server.is_basalt_or_skip("shards") {
+            return;
+        }
+        let key = (0..).map(|n| format!("k{n}")).find(|key| shard_of(key.as_bytes(), 2) == slow_shard).unwrap();
+        let mut slow = server.conn();
+        slow.ok(&format!("ZADD {key}{}", (0..50_000).map(|member| format!(" 1 {member}")).collect::<String>()));
+        slow.send(&[vec!["ZUNION", "100000"], vec![key.as_str(); 100_000]].concat()).unwrap();
+        // A connection may still reach the shard while its tick is young.
+        wait_until("40 new clients in a row are answered beside the slow shard", || {
+            (0..40).all(|_| {
+                let mut conn = server.conn();
+                conn.set_timeout(Duration::from_secs(1));
+                conn.send_raw(b"INFO replication\r\nCLIENT INFO\r\n").unwrap();
+                let info = conn.read().and_then(|_| conn.read());
+                info.is_ok_and(|info| !info.text().contains(&format!("shard={slow_shard}")))
+            })
+        });
+        assert_eq!(wait_readable(&[slow.fd()], Duration::ZERO).unwrap(), [false]);
+        server.signal(libc::SIGKILL);
+        server.wait_for_end();
+    }
 }

@@ -1,6 +1,6 @@
 //! Moves slots between shards under load. No command may be lost, duplicated or observed late.
 
-use crate::common::{Conn, Rng, Server, info_field, seed, slot_of, wait_until};
+use crate::common::{Conn, Rng, Server, info_field, info_number, seed, slot_of, wait_until};
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
@@ -180,4 +180,29 @@ fn a_replica_stays_the_same_as_its_primary() {
     });
     let digest = writer.cmd("DEBUG DIGEST").text();
     wait_until("the replica has everything", || reader.cmd("DEBUG DIGEST").text() == digest);
+}
+
+#[test]
+fn slots_move_during_a_full_sync() {
+    for replica in [
+        Server::basalt(&["--shards", "3", "--enable-debug-command", "yes"]),
+        Server::redis(&["--enable-debug-command", "yes"]),
+    ] {
+        let primary = Server::basalt(&["--shards", "3", "--enable-debug-command", "yes"]);
+        let (mut writer, mut reader) = (primary.conn(), replica.conn());
+        writer.ok("DEBUG CORE-SLOTS 16384 0 0");
+        writer.ok("DEBUG POPULATE 50000 key 100");
+        writer.ok("CONFIG SET repl-diskless-sync-delay 0 rdbcompression no rdb-key-save-delay 500");
+        reader.ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+        wait_until("the snapshot runs", || info_number(&mut writer, "current_save_keys_processed") > 0);
+        for (round, counts) in ["5000 5000 6384", "0 0 16384 PIN 700 1", "10 16000 374"].into_iter().enumerate() {
+            writer.ok(&format!("DEBUG CORE-SLOTS {counts}"));
+            (0..300).for_each(|key| drop(writer.ok(&format!("APPEND key:{} more", key * 200 + round / 2))));
+        }
+        assert_eq!(info_number(&mut writer, "rdb_bgsave_in_progress"), 1);
+        writer.ok("CONFIG SET rdb-key-save-delay 0");
+        wait_until("the replica is level", || writer.ok("WAIT 1 100").int() == 1);
+        assert_eq!(reader.ok("DEBUG DIGEST"), writer.ok("DEBUG DIGEST"));
+        assert_eq!(info_number(&mut writer, "sync_full"), 1);
+    }
 }

@@ -686,6 +686,18 @@ fn too_few_open_files_are_named() {
     }
 }
 
+#[test]
+fn the_listeners_of_many_shards_leave_room_for_all_clients() {
+    let args = "--shards 15 --maxclients 100 --bind 127.0.0.1 127.0.0.2 127.0.0.3 127.0.0.4 127.0.0.5 127.0.0.6";
+    let launch = Launch::basalt().args(&args.split(' ').collect::<Vec<_>>());
+    if is_basalt(&launch) {
+        let server = launch.through(&["prlimit", "--nofile=64:"]).start();
+        let mut conns: Vec<Conn> = (0..99).map(|_| server.conn()).collect();
+        conns.iter_mut().for_each(|conn| drop(conn.ok("PING")));
+        conns[0].ok("SAVE");
+    }
+}
+
 /// A stopped node must not keep its successor from binding the port, whatever its clients were doing.
 #[test]
 fn a_successor_gets_the_port_at_once() {

@@ -18,6 +18,8 @@ pub(super) enum Disturbance {
     Freeze,
     Reconfigure,
     MoveSlots,
+    /// Moves slots while a slowed snapshot is written.
+    MoveInSnapshot,
     /// Swaps the databases of the noisy clients with the last one.
     Swap,
     BreakLink,
@@ -39,6 +41,7 @@ impl Disturbance {
         Freeze,
         Reconfigure,
         MoveSlots,
+        MoveInSnapshot,
         Swap,
         BreakLink,
         Diverge,
@@ -85,6 +88,17 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
             node.ok(&format!("CONFIG SET {name} {}", one_of(rng, values)));
         }
         MoveSlots => _ = node.cmd(&format!("CONFIG SET shards-active {}", 1 + rng.below(plan.shards[index]))),
+        MoveInSnapshot => {
+            node.cmd("CONFIG SET rdb-key-save-delay 20");
+            // The end of the run checks a rewritten file.
+            node.cmd(if plan.fsync.is_some() { "BGREWRITEAOF" } else { "BGSAVE" });
+            for _ in 0..3 {
+                let mut counts = vec![0; plan.shards[index]];
+                [1, 383, 6000, 10_000].iter().for_each(|slots| counts[rng.below(plan.shards[index])] += slots);
+                node.cmd(&counts.iter().fold("DEBUG CORE-SLOTS".to_owned(), |text, count| format!("{text} {count}")));
+            }
+            node.cmd("CONFIG SET rdb-key-save-delay 0");
+        }
         Swap => (0..4).for_each(|_| {
             nodes.primary().cmd(&format!("SWAPDB {} {}", rng.between(1, 2), DATABASES - 1));
             sleep(Duration::from_millis(10));
