@@ -196,7 +196,7 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut deliv
     io.end_events(buffers);
 }
 
-fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
+pub(crate) fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     io.mailboxes.adopt_queues();
     // Take the control executor's messages first. On a replica they carry the replication stream. A client on another
     // shard may have waited for that stream, so the stream must be applied before that client's commands.

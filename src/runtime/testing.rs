@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::io::{Buffers, DriverKind, Event, Io};
+pub(crate) use super::reactor::deliver_messages;
 use super::reactor::{self, Core, Service};
 use super::ring::{Ring, Size, Wait};
 use super::task::Tasks;

@@ -12,6 +12,7 @@ mod fairness;
 mod history;
 mod invalidations;
 mod key_usage;
+mod lock_step;
 mod omissions;
 mod own_expiries;
 mod readers;
