@@ -12,6 +12,7 @@
 #   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
+#   kernels     The release build in an emulated machine, on each kernel image in BASALT_KERNELS or else in /boot.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
 #   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
 #
@@ -20,7 +21,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(swarm simulators properties sizes concurrency group transfers clients epoll asan miri)
+all_checks=(swarm simulators properties sizes concurrency group transfers clients epoll kernels asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -137,6 +138,18 @@ check_epoll() {
         [[ $suite != docs && $suite != concurrency ]] || continue
         # One test at a time, because some depend on timing or use up descriptors.
         step "epoll: $suite" env BASALT_TEST_IO_DRIVER=epoll RUST_TEST_THREADS=1 cargo test --test "$suite"
+    done
+}
+
+check_kernels() {
+    local kernel
+    step "kernels: build" cargo build --release
+    for kernel in ${BASALT_KERNELS:-/boot/vmlinuz-*}; do
+        if [ -r "$kernel" ] && command -v qemu-system-x86_64 >/dev/null; then
+            step "kernels: ${kernel##*/}" tests/guest/run.sh "${CARGO_TARGET_DIR:-target}/release/basalt" "$kernel"
+        else
+            summary+=("$(printf '%-28s %s' kernels "skipped: needs qemu-system-x86 and a readable $kernel")")
+        fi
     done
 }
 

@@ -116,6 +116,8 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/rust
       - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server redis-sentinel libfaketime
+      - if: matrix.check == 'kernels'
+        run: sudo apt-get install -y --no-install-recommends qemu-system-x86 busybox-static && sudo chmod a+r /boot/vmlinuz-*
       - if: matrix.check == 'miri'
         run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
       - run: tests/long.sh ${{ matrix.check }}
