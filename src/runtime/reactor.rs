@@ -34,9 +34,6 @@ pub trait Service: Sized + 'static {
     /// Called after all events and messages of a tick. The service submits its output here.
     fn end_tick(&mut self, io: &mut Io<Self::Message>);
 
-    /// Called before tasks run between two ticks.
-    fn before_tasks(&mut self) {}
-
     /// Called after tasks have run between two ticks, before their messages are flushed.
     fn after_tasks(&mut self, _io: &mut Io<Self::Message>) {}
 
@@ -110,7 +107,6 @@ fn tick_until_tasks<S: Service>(core: &Core<S>, buffers: &mut Buffers) -> io::Re
         }
         core.tasks.wake_due(Instant::now());
         if core.tasks.has_ready() {
-            core.service.borrow_mut().before_tasks();
             return Ok(true);
         }
     }

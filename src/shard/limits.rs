@@ -65,8 +65,8 @@ pub(crate) const UNDEFERRED_REPLY_BYTES: usize = 32 * 1024;
 pub(crate) const DEFERRED_READ_WAIT_MS: u64 = 30_000;
 /// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.
 pub(crate) const FRAGMENT_KEYS: usize = 64;
-/// The length of a tick from which other shards route around its shard. A busy host's preemptions are mostly shorter.
-pub const SLOW_TICK_MS: usize = 25;
+/// The running time of a command from which other shards route around its shard. That costs a pipeline one round trip.
+pub(crate) const SLOW_COMMAND_US: usize = 2000;
 /// Number of times that a bundle is offered while its keys keep getting locked. Its commands then take locks.
 pub(crate) const BUNDLE_OFFERS: usize = 3;
 /// Maximum bundles kept for reuse, and the size beyond which a buffer of theirs is freed.

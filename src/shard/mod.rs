@@ -159,8 +159,7 @@ impl Service for Shard {
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
         self.read_clock();
-        self.env.set_busy(true);
-        if self.env.check_slow_shards() && self.env.had_slow_shards() {
+        if self.env.check_slow_shards(&self.metrics) {
             self.accept_for_slow_shards(io);
         }
         self.data.begin_eviction_tick(&self.env, &mut self.gates);
@@ -294,19 +293,13 @@ impl Service for Shard {
             io.poll_after(interval);
         }
         if self.env.had_slow_shards() && (self.transactions.awaits_whole_node() || self.accepts_for_slow_shards()) {
-            // No event signals the end of a slow tick, or a connection at another shard's listener.
-            io.wake_within(slow_shards::CHECK_INTERVAL);
+            // No event signals the end of a slow command, or a connection at another shard's listener.
+            io.wake_within(slow_shards::POLL_INTERVAL);
         }
-        self.env.set_busy(false);
-    }
-
-    fn before_tasks(&mut self) {
-        self.env.set_busy(true);
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
         self.close_log(io);
-        self.env.set_busy(false);
     }
 
     fn stopping(&self) -> bool {

@@ -598,7 +598,7 @@ fn new_clients_are_served_while_another_shard_runs_a_slow_command() {
         let mut slow = server.conn();
         slow.ok(&format!("ZADD {key}{}", (0..50_000).map(|member| format!(" 1 {member}")).collect::<String>()));
         slow.send(&[vec!["ZUNION", "100000"], vec![key.as_str(); 100_000]].concat()).unwrap();
-        // A connection may still reach the shard while its tick is young.
+        // A connection may still reach the shard as the command begins.
         wait_until("40 new clients in a row are answered beside the slow shard", || {
             (0..40).all(|_| {
                 let mut conn = server.conn();

@@ -1,6 +1,6 @@
-//! The other shards that have been in one tick for long, usually because of a slow command.
+//! The other shards that are *slow*: one command has kept them busy for long.
 //!
-//! Only the clients that need such a shard should wait for it. Until its tick ends:
+//! Only the clients that need such a shard should wait for it. Until that command ends:
 //! - Its commands stay out of bundles, which would hold the replies of other clients and a place in the log.
 //! - Commands that also need other shards get bundles of their own, because locks would block their other keys.
 //! - Later requests for the whole-node lock wait outside the lock table.
@@ -14,58 +14,64 @@ use std::time::Duration;
 
 use crate::base::swarm::{rare_path, threshold};
 use crate::shard::Env;
-use crate::shard::limits::SLOW_TICK_MS;
+use crate::shard::limits::SLOW_COMMAND_US;
+use crate::shard::pipeline::metrics::Metrics;
 
-/// The time between two readings of the other shards' states, whose cache lines change in every tick.
-pub(in crate::shard) const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest sleep of a shard that waits for the end of a slow command, or accepts for its shard.
+pub(in crate::shard) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The steady time at which a shard began its tick or its tasks, or 0 while it is in neither.
+/// When the shard's running command of unbounded cost began, in clock ticks, or 0 if it runs none.
 #[derive(Default)]
 #[repr(align(128))]
 pub(in crate::shard) struct BusySince(AtomicU64);
 
 #[derive(Default)]
 pub(crate) struct SlowShards {
-    next_check_ms: u64,
-    /// Each slow shard with the start of its tick.
-    found: Vec<(usize, u64)>,
+    checked_ms: u64,
+    found: Vec<SlowCommand>,
+}
+
+struct SlowCommand {
+    shard: usize,
+    began_ticks: u64,
+    began_ms: u64,
 }
 
 impl Env {
-    /// Shows the other shards that this one works since `self.now`, or that it has stopped.
     #[inline]
-    pub(in crate::shard) fn set_busy(&self, is_busy: bool) {
-        self.shared.of(self.id).busy_since.0.store(if is_busy { self.now.steady_ms } else { 0 }, Relaxed);
+    pub(in crate::shard) fn set_busy_since(&self, ticks: u64) {
+        self.shared.of(self.id).busy_since.0.store(ticks, Relaxed);
     }
 
-    /// Renews the list if that is due, and returns whether it was.
+    /// Renews the list once per millisecond. Returns whether it has just found a slow shard.
     #[inline]
-    pub(in crate::shard) fn check_slow_shards(&mut self) -> bool {
-        let is_due = self.now.steady_ms >= self.slow.next_check_ms;
-        if is_due {
-            self.find_slow_shards();
-        }
-        is_due
+    pub(in crate::shard) fn check_slow_shards(&mut self, metrics: &Metrics) -> bool {
+        self.now.steady_ms != self.slow.checked_ms && self.find_slow_shards(metrics)
     }
 
     #[inline(never)]
-    fn find_slow_shards(&mut self) {
-        self.slow.next_check_ms = self.now.steady_ms + CHECK_INTERVAL.as_millis() as u64;
+    fn find_slow_shards(&mut self, metrics: &Metrics) -> bool {
+        self.slow.checked_ms = self.now.steady_ms;
         self.slow.found.clear();
-        for &shard in self.live.iter().filter(|shard| **shard != self.id) {
-            let since_ms = self.shared.of(shard).busy_since.0.load(Relaxed);
-            if since_ms > 0 && since_ms + threshold!(SLOW_TICK_MS) as u64 <= self.now.steady_ms {
-                rare_path!("another shard is in a slow tick");
-                self.slow.found.push((shard, since_ms));
+        for &shard in self.live.iter() {
+            if let began_ticks @ 1.. = self.shared.of(shard).busy_since.0.load(Relaxed)
+                && let age_us = metrics.nanoseconds_since(began_ticks) / 1000
+                && age_us >= threshold!(SLOW_COMMAND_US) as u64
+            {
+                rare_path!("another shard runs a slow command");
+                let began_ms = self.now.steady_ms.saturating_sub(age_us / 1000);
+                self.slow.found.push(SlowCommand { shard, began_ticks, began_ms });
             }
         }
+        self.had_slow_shards()
     }
 
-    /// Iterates over the slow shards, each with the start of its tick.
+    /// Iterates over the slow shards, each with the steady time at which its command began.
     #[inline]
     pub(in crate::shard) fn slow_shards(&self) -> impl Iterator<Item = (usize, u64)> {
-        let found = self.slow.found.iter().copied();
-        found.filter(|(shard, since_ms)| self.shared.of(*shard).busy_since.0.load(Relaxed) == *since_ms)
+        let is_running =
+            |slow: &&SlowCommand| self.shared.of(slow.shard).busy_since.0.load(Relaxed) == slow.began_ticks;
+        self.slow.found.iter().filter(is_running).map(|slow| (slow.shard, slow.began_ms))
     }
 
     #[inline]

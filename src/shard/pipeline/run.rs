@@ -72,13 +72,19 @@ impl Shard {
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let mut changed = false;
+        let (mut changed, may_be_slow) = (false, !self.dispatch.cost(id).is_bounded());
+        if may_be_slow {
+            self.env.set_busy_since(self.metrics.command_began());
+        }
         let outcome = out.write_reply(proto, max_bytes, |out| {
             refused?;
             let outcome;
             (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now);
             outcome
         });
+        if may_be_slow {
+            self.env.set_busy_since(0);
+        }
         if overrides_expiry_mode {
             if changed && !applied && self.env.role.is_replica() {
                 self.data.note_own_expiries(&self.env, call, args);

@@ -1,7 +1,8 @@
 //! Tests that only the clients that need a slow shard wait for it.
 
 use super::world::World;
-use crate::shard::limits::SLOW_TICK_MS;
+use crate::base::clock;
+use crate::shard::limits::SLOW_COMMAND_US;
 
 #[test]
 fn other_clients_pass_a_slow_shard() {
@@ -10,9 +11,10 @@ fn other_clients_pass_a_slow_shard() {
         let mut world = World::new(3);
         let [near, far] = [1, 2].map(|shard| world.key_on(shard));
         let (stuck, other) = (world.connect(0), world.connect(0));
-        world.with(2, |shard, _| shard.env.set_busy(true));
-        world.now_ms += SLOW_TICK_MS as u64;
-        world.with(0, |shard, _| shard.env.check_slow_shards());
+        clock::simulated::set_step(SLOW_COMMAND_US as u64 * 1000);
+        world.with(2, |shard, _| shard.env.set_busy_since(clock::ticks()));
+        assert!(world.with(0, |shard, _| shard.env.check_slow_shards(&shard.metrics)));
+        clock::simulated::set_step(0);
         world.send(stuck, &waiting.replace("near", &near).replace("far", &far));
         for expected in [":1 :2 ", ":3 :4 "] {
             world.send(other, &format!("INCR {near}\nINCR {near}"));
@@ -23,6 +25,7 @@ fn other_clients_pass_a_slow_shard() {
             assert_eq!(world.replies(other), expected, "{waiting}");
         }
         assert_eq!(world.answer(stuck), None);
+        world.with(2, |shard, _| shard.env.set_busy_since(0));
         world.settle();
         assert_eq!(world.replies(stuck), reply);
         world.assert_idle(&[stuck, other]);

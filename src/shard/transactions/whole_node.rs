@@ -11,7 +11,7 @@
 //! Invariants
 //! - A request is deferred only until the next long script ends or becomes busy, so a series of scripts cannot starve
 //!   it.
-//! - Requests also wait here for the slow ticks of other shards that began before the first of them arrived.
+//! - Requests also wait here for the slow commands of other shards that began before the first of them arrived.
 //! - The primary's stream is never deferred, because reads on the replica depend on its place in the queues.
 
 use std::collections::VecDeque;

@@ -58,7 +58,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("SEND_BYTES", 1000),
     ("SEND_PIECES", 2),
     ("SEQUENCED_KEYS_PER_CLIENT", 16),
-    ("SLOW_TICK_MS", 1),
+    ("SLOW_COMMAND_US", 1),
     ("STALLED_INPUT_BYTES", 100),
     ("STASH_COMPACTION_THRESHOLD_BYTES", 16),
     ("TURN_BYTES", 500),
