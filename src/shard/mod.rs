@@ -159,11 +159,7 @@ impl Service for Shard {
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
         self.read_clock();
-        if self.env.check_slow_shards(&self.metrics) {
-            self.accept_for_slow_shards(io);
-        }
-        self.data.begin_eviction_tick(&self.env, &mut self.gates);
-        self.resume_waiting(io);
+        self.prepare_tick(io);
     }
 
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
@@ -410,6 +406,15 @@ impl Shard {
         let result = f(self, &mut connection);
         self.clients.insert(connection);
         Some(result)
+    }
+
+    #[inline]
+    fn prepare_tick(&mut self, io: &mut ShardIo) {
+        if self.env.check_slow_shards(&self.metrics) {
+            self.accept_for_slow_shards(io);
+        }
+        self.data.begin_eviction_tick(&self.env, &mut self.gates);
+        self.resume_waiting(io);
     }
 
     /// Resumes the clients and batches that are scheduled for this tick.

@@ -5,19 +5,21 @@ use std::sync::Arc;
 use super::number_from_env;
 use super::world::{Peer, World};
 use crate::base::memory;
+use crate::base::transit::Transit;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::resp::write_command;
 use crate::runtime::{Service, testing};
 
 const CLIENTS: usize = 1000;
+const TICKS_PER_MS: usize = 10;
 const REPLY: &[u8] = b"+OK\r\n";
 
 /// Runs one tick of every shard, with the given input of its clients. Messages arrive in the next tick.
 #[inline(never)]
 fn tick_all(world: &World, input: &[Vec<(Peer, Vec<u8>)>]) {
-    for (core, input) in world.cores.iter().zip(input) {
-        core.with(|shard, io| {
-            shard.begin_tick(io);
+    for (core, input) in input.iter().enumerate() {
+        world.with(core, |shard, io| {
+            shard.prepare_tick(io);
             for (peer, bytes) in input {
                 shard.read_inboxes(io);
                 shard.serve(io, peer.socket, |shard, io, connection| shard.receive(io, connection, bytes));
@@ -39,7 +41,7 @@ fn tick_all(world: &World, input: &[Vec<(Peer, Vec<u8>)>]) {
 fn clients_of_shards_in_lock_step_get_all_replies() {
     let setting = |name: &str, default| number_from_env(&format!("BASALT_STEP_{name}")).unwrap_or(default) as usize;
     let (shards, pipeline, requests) = (setting("SHARDS", 64), setting("PIPELINE", 30), setting("REQUESTS", 60_000));
-    let world = World::new(shards);
+    let mut world = World::new(shards);
     let mut clients: Vec<_> = (0..CLIENTS).map(|client| (world.connect(client % shards), 0)).collect();
     let mut config = Config::default();
     (config.databases, config.maxmemory_policy) = (2, MaxmemoryPolicy::AllkeysLru);
@@ -70,8 +72,10 @@ fn clients_of_shards_in_lock_step_get_all_replies() {
                 input[peer.core].push((*peer, bytes));
             }
         }
+        let _transit = Transit::of(input.iter().flatten().map(|(_, bytes)| bytes.capacity()).sum());
         tick_all(&world, &input);
         ticks += 1;
+        world.now_ms += u64::from(ticks % TICKS_PER_MS == 0);
         assert!(ticks < requests, "the clients get no replies");
     }
     let count =
