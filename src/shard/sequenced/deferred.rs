@@ -180,6 +180,7 @@ impl Shard {
         let reader = self.sequenced.deferred.reader.get_or_insert_with(|| self.data.keyspace_mut().new_copy_reader());
         let mut response = Response { hold: read.hold, ..Response::default() };
         self.clients.ensure_output_buffer(client);
+        self.env.set_busy_since(self.metrics.command_began());
         let is_wanted = client.output.replies.answer_with(read.sequence, &mut client.output.ready, |out| {
             let (start, bytes_before) = (out.end(), out.len());
             let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
@@ -197,6 +198,7 @@ impl Shard {
             out.debug_assert_values(start, i128::from(!response.overflow.is_some())..=1);
             response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
         });
+        self.env.set_busy_since(0);
         if is_wanted {
             client.output.overflow |= response.overflow;
         }

@@ -11,6 +11,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::config::ValueCompression;
 use crate::keyspace::KeyHash;
 use crate::resp::Args;
+use crate::runtime::SocketId;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::session::multi::Needs;
@@ -68,7 +69,8 @@ impl Shard {
         let origin = Origin { touches: call.touches, ..client.origin() };
         let weight = args.len() - 1 + extra_weight;
         client.output.replies.wait_in_sequence(self.env.id, client.output.muted, weight);
-        let bytes = self.sequenced.open_bundle(false).add_one_key((origin, call.id, args), traits, hash, owner);
+        let open = self.sequenced.open_bundle(client.socket, false);
+        let bytes = self.sequenced.ready[open].add_one_key((origin, call.id, args), traits, hash, owner);
         client.output.replies.add_request_bytes(bytes);
         self.after_gathering(io, client, [1, 1], traits);
         true
@@ -220,15 +222,29 @@ impl Sequenced {
         self.in_flight + self.ready.len() < threshold!(BUNDLES_IN_FLIGHT)
     }
 
-    /// Returns the last ready bundle, after making sure that it has room. Units that need a slow shard stay apart.
+    /// Returns the index of a ready bundle that has room for a client's next unit.
     #[inline]
-    fn open_bundle(&mut self, needs_slow_shard: bool) -> &mut Bundle {
-        if self.ready.last().is_none_or(|last| last.is_full() || last.needs_slow_shard != needs_slow_shard) {
-            let mut bundle = self.new_bundle();
-            bundle.needs_slow_shard = needs_slow_shard;
-            self.ready.push(bundle);
+    fn open_bundle(&mut self, client: SocketId, needs_slow_shard: bool) -> usize {
+        let fits = |bundle: &Bundle| !bundle.is_full() && bundle.needs_slow_shard == needs_slow_shard;
+        match &self.ready[..] {
+            [.., last] if fits(last) => {}
+            [.., other, last]
+                if fits(other) && !last.is_full() && last.units.iter().rev().all(|unit| unit.socket != client) =>
+            {
+                return self.ready.len() - 2;
+            }
+            // Keeping the units for slow shards apart must not use up the bundles.
+            [.., last] if !last.is_full() && self.in_flight + self.ready.len() >= BUNDLES_IN_FLIGHT / 4 => {}
+            _ => self.begin_bundle(needs_slow_shard),
         }
-        self.ready.last_mut().expect("a bundle is ready")
+        self.ready.len() - 1
+    }
+
+    #[inline(never)]
+    fn begin_bundle(&mut self, needs_slow_shard: bool) {
+        let mut bundle = self.new_bundle();
+        bundle.needs_slow_shard = needs_slow_shard;
+        self.ready.push(bundle);
     }
 
     /// Adds the drafted command or block to the tick's bundle, and reserves the place of its reply.
@@ -241,8 +257,8 @@ impl Sequenced {
         weight: usize,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
-        self.open_bundle(self.draft.needs_slow_shard(env));
-        let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
+        let open = self.open_bundle(client.socket, self.draft.needs_slow_shard(env));
+        let (draft, bundle) = (&self.draft, &mut self.ready[open]);
         let replies = &mut client.output.replies;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
