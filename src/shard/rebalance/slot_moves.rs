@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use crate::base::memory;
 use crate::base::swarm::rare_path;
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
@@ -154,9 +155,11 @@ impl Shard {
         let snapshots = self.data.snapshots();
         let disturbs_snapshot = match step {
             Step::Move(next) => {
+                let may_evict_soon =
+                    self.gates.memory_limit && memory::data_bytes() as u64 > self.env.config.maxmemory / 2;
                 let mut shared_keys = self.data.keyspace().keys_shared_with_snapshot();
                 !snapshots.allows_slot_moves()
-                    || self.gates.memory_limit && shared_keys.any(|key| next.shard_of_key(key) != self.env.id)
+                    || may_evict_soon && shared_keys.any(|key| next.shard_of_key(key) != self.env.id)
             }
             Step::AddShards => snapshots.is_running(),
         };
