@@ -58,6 +58,11 @@ impl Compressor {
         fits.then_some(&self.out[..])
     }
 
+    /// Returns the sizes of its allocations.
+    pub(crate) fn capacities(&self) -> [usize; 2] {
+        [size_of_val(&*self.slots), self.out.capacity()]
+    }
+
     /// Frees the buffer of the last result, unless it is small.
     pub(crate) fn free_large_output(&mut self) {
         if self.out.capacity() > MAX_RETAINED_BUFFER_BYTES {

@@ -10,6 +10,7 @@ use super::length::{self, Length};
 use super::lzf::{self, Compressor};
 use super::source::{Arriving, Source, TRUSTED_BYTES};
 use super::{Reason, take, take_array};
+use crate::base::transit::Transit;
 use crate::types::numbers::parse_i64;
 use crate::types::value::Value;
 
@@ -43,7 +44,12 @@ const LZF_MIN_SAVED_BYTES: usize = 4;
 const CHUNK_BYTES: usize = 16 << 10;
 
 thread_local! {
-    static COMPRESSOR: RefCell<Compressor> = RefCell::default();
+    static COMPRESSOR: RefCell<Option<(Compressor, Transit)>> = const { RefCell::new(None) };
+}
+
+/// Frees this thread's compressor, which the next compressed string allocates again.
+pub(crate) fn free_compressor() {
+    COMPRESSOR.take();
 }
 
 /// Appends an integer as a string, in the shortest encoding, as Redis chooses it.
@@ -87,7 +93,8 @@ fn write_int(out: &mut Vec<u8>, value: i64) -> bool {
 /// Appends the compressed string. Returns false, and appends nothing, if compression is not worthwhile.
 fn write_lzf(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let max_len = bytes.len() - LZF_MIN_SAVED_BYTES;
-    COMPRESSOR.with_borrow_mut(|compressor| {
+    COMPRESSOR.with_borrow_mut(|kept| {
+        let (compressor, transit) = kept.get_or_insert_default();
         let written = compressor.compress(bytes, max_len).map(|compressed| {
             length::write_encoding(out, LZF);
             length::write(out, compressed.len() as u64);
@@ -95,6 +102,7 @@ fn write_lzf(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
             out.extend_from_slice(compressed);
         });
         compressor.free_large_output();
+        transit.cover(compressor.capacities());
         written.is_some()
     })
 }

@@ -211,6 +211,14 @@ fn a_stuck_client_neither_holds_up_other_pipelines_nor_evicts_keys() {
     assert_nothing_was_evicted(&mut conn);
 }
 
+#[test]
+fn a_save_on_many_shards_evicts_no_keys() {
+    let (_server, mut conn) = full_cache(&["--shards", "32"], 3 * MIB);
+    conn.ok("SAVE");
+    (0..KEYS).for_each(|key| assert_eq!(conn.argv(&["SET", &key.to_string(), &value(key)]), ok()));
+    assert_nothing_was_evicted(&mut conn);
+}
+
 /// Returns a client that is postponed with 100 MB of replies to come.
 fn postponed(server: &Server) -> Conn {
     let mut client = with_small_buffer(server.conn());

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};
 
 use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FLAG_NAMES, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
+use crate::base::transit::{self, Transit};
 
 /// The maximum size of a batch of records that is compressed. Longer batches contain large values, and compressing them
 /// would need equally large buffers.
@@ -35,11 +36,14 @@ pub(crate) struct FrameEncoder {
     compressed: Vec<u8>,
     /// The number of frames still to be stored without trying compression.
     backoff_frames: u32,
+    _table_transit: Transit,
+    transit: Transit,
 }
 
 impl Default for FrameEncoder {
     fn default() -> FrameEncoder {
-        FrameEncoder { table: CompressTable::large(), compressed: Vec::new(), backoff_frames: 0 }
+        let (table, _table_transit) = transit::counted(CompressTable::large);
+        FrameEncoder { table, compressed: Vec::new(), backoff_frames: 0, _table_transit, transit: Transit::default() }
     }
 }
 
@@ -68,6 +72,7 @@ impl FrameEncoder {
         if self.compressed.len() > MAX_RETAINED_BUFFER_BYTES {
             self.compressed = Vec::new();
         }
+        self.transit.cover([self.compressed.capacity()]);
         frame
     }
 

@@ -180,6 +180,9 @@ impl Shard {
         self.env.shared.pulse(self.env.id);
         memory::peak_bytes();
         self.trim_spare_buffers();
+        if !self.data.snapshots.is_running() {
+            crate::rdb::string::free_compressor();
+        }
         self.pubsub.maintain(&self.env);
         io.free_idle_mailboxes();
         self.data.maintain_eviction_policy(&self.env);
