@@ -319,7 +319,7 @@ impl Out {
     }
 
     /// Appends the content between two marks of `other`.
-    #[inline]
+    #[inline(always)]
     pub fn append_range(&mut self, other: &Out, range: Range<Mark>) {
         let Range { start, end } = range;
         let base = self.buf.len();

@@ -111,10 +111,12 @@ impl Shard {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units_by_reply(&self.env.commands).collect::<Vec<_>>() {
             self.draft_unit(bundle, unit);
-            let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
-                || invalidates_without_locks(&self.env, &self.tracking, bundle, bundle.requests(unit));
+            let needs_locks = || {
+                bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
+                    || invalidates_without_locks(&self.env, &self.tracking, bundle, bundle.requests(unit))
+            };
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
-            if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
+            if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
                     diverted.push((unit.socket, self.sequenced.new_bundle()));
                     diverted.len() - 1

@@ -599,7 +599,7 @@ pub(crate) struct EntryFields<'a> {
 impl<'a> Iterator for EntryFields<'a> {
     type Item = (Item<'a>, Item<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let name = match &mut self.names {
             Some(names) => names.next()?,

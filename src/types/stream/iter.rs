@@ -91,7 +91,7 @@ impl Range<'_> {
 }
 
 impl Entries for Range<'_> {
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Entry<'_>> {
         let head = self.advance()?;
         let (_, block) = self.current.as_ref()?;
