@@ -278,7 +278,7 @@ impl Snapshot {
         if cut.stage_of(segment) != Stage::Untouched {
             return;
         }
-        segment.version = cut.epoch - 1;
+        segment.version = cut.version_of(Stage::Open);
         if segment.clear_marks() {
             segment.iter().filter(|entry| entry.is_marked()).for_each(|entry| self.write_alone(cut.db, entry));
         }
@@ -293,7 +293,7 @@ impl Snapshot {
         }
         self.store_open_chunk(chunk);
         segment.clear_marks();
-        segment.version = cut.epoch;
+        segment.version = cut.version_of(Stage::Written);
         self.stats.walked_segments += 1;
     }
 

@@ -377,11 +377,8 @@ impl Epoll {
 impl Driver for Epoll {
     fn listen(&mut self, open: &mut SocketTable, place: usize) {
         let Some((listener, Some(fd))) = open.listeners.get(place).map(|of| (of.token, of.fd.as_ref())) else { return };
-        let watched = SockRef::from(fd).set_nonblocking(true).and_then(|()| {
-            let data = token_data(Source::Listener, place as u32);
-            self.epoll_ctl(libc::EPOLL_CTL_ADD, fd.as_raw_fd(), READABLE, data)
-        });
-        if let Err(error) = watched {
+        let data = token_data(Source::Listener, place as u32);
+        if let Err(error) = self.epoll_ctl(libc::EPOLL_CTL_ADD, fd.as_raw_fd(), READABLE, data) {
             self.pause_listener(place);
             self.queue_event(Event::AcceptFailed { listener, error });
         }

@@ -6,8 +6,10 @@
 
 mod driver;
 mod epoll;
+mod event;
 mod idle;
 mod layered;
+mod messages;
 mod shared_listeners;
 mod socket_table;
 mod uring;
@@ -20,17 +22,18 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
+use super::CONTROL;
 use super::descriptor::unread_bytes;
 use super::limits::{FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARED_BUFFER_BYTES};
-use super::mailbox::{Links, Mailboxes, Members};
+use super::mailbox::Mailboxes;
 use super::ring::{Size, Wait};
 use super::socket::{ReceiveStep, Receiving};
 use super::transport::{Detached, Layer, Transport};
-use super::{CONTROL, ExecutorId};
 use crate::resp::Out;
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
 use epoll::Epoll;
+pub use event::{Event, SocketId};
 pub(crate) use shared_listeners::SharedListeners;
 use socket_table::{Listener, SocketTable};
 use uring::Uring;
@@ -47,89 +50,6 @@ impl DriverKind {
         match self {
             DriverKind::IoUring => "io_uring",
             DriverKind::Epoll => "epoll",
-        }
-    }
-}
-
-/// Identifies a socket of one executor. The generation distinguishes it from earlier sockets with the same index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SocketId {
-    pub index: u32,
-    pub generation: u32,
-}
-
-/// An I/O event that is delivered to a service.
-pub enum Event<'a> {
-    /// A connection was accepted at the listener with this token.
-    Accepted {
-        listener: u32,
-        fd: OwnedFd,
-    },
-    /// An accept failed. Accepting resumes after a pause.
-    AcceptFailed {
-        listener: u32,
-        error: io::Error,
-    },
-    Received {
-        socket: SocketId,
-        data: &'a [u8],
-    },
-    /// [`Io::receive_into`] has added bytes to the buffer.
-    ReceivedInto {
-        socket: SocketId,
-        buffer: Vec<u8>,
-    },
-    /// [`Io::stop_receiving`] has taken effect.
-    Stopped {
-        socket: SocketId,
-    },
-    /// The peer has closed its side, or the connection broke.
-    Ended {
-        socket: SocketId,
-        error: Option<io::Error>,
-    },
-    /// A send has partly completed. `bytes` is the number of bytes sent since the previous `SentPart`. `held` is the
-    /// memory, in bytes, that the unsent output still occupies.
-    SentPart {
-        socket: SocketId,
-        bytes: usize,
-        held: usize,
-    },
-    /// A send has completed. `buffer` is the emptied output buffer, for reuse. `bytes` is the number of bytes that no
-    /// `SentPart` has reported.
-    Sent {
-        socket: SocketId,
-        buffer: Out,
-        bytes: usize,
-    },
-    SendFailed {
-        socket: SocketId,
-        error: io::Error,
-    },
-    /// [`Io::connect`] or [`Io::accept_handshake`] has finished. The service must close a socket that failed.
-    Connected {
-        socket: SocketId,
-        error: Option<io::Error>,
-    },
-    /// A descriptor given to [`Io::watch`] is readable.
-    Readable {
-        token: u32,
-    },
-}
-
-impl Event<'_> {
-    /// Returns the socket that this event concerns, if any.
-    pub fn socket(&self) -> Option<SocketId> {
-        match self {
-            Event::Received { socket, .. }
-            | Event::ReceivedInto { socket, .. }
-            | Event::Stopped { socket }
-            | Event::Ended { socket, .. }
-            | Event::SentPart { socket, .. }
-            | Event::Sent { socket, .. }
-            | Event::SendFailed { socket, .. }
-            | Event::Connected { socket, .. } => Some(*socket),
-            Event::Accepted { .. } | Event::AcceptFailed { .. } | Event::Readable { .. } => None,
         }
     }
 }
@@ -516,95 +436,6 @@ impl<M> Io<M> {
         socket.closing = true;
         socket.close_transport();
         ask!(&mut self.kernel, driver => driver.close(&mut self.open, id));
-    }
-
-    // Messages
-
-    /// Queues a message for another executor. It is sent at the end of the tick.
-    pub fn post(&mut self, to: ExecutorId, message: M) {
-        self.counters.messages_sent += 1;
-        self.mailboxes.post(to, message);
-    }
-
-    /// Queues a message that may wait for the end of its receiver's [nap](Io::nap_until). It keeps its order among the
-    /// other messages, and wakes a receiver that sleeps in the ordinary way.
-    pub fn post_lazily(&mut self, to: ExecutorId, message: M) {
-        self.counters.messages_sent += 1;
-        self.mailboxes.post_lazily(to, message);
-    }
-
-    /// Makes the sleep after this tick a *nap*: it lasts until `end` at most, and [lazy messages](Io::post_lazily) do
-    /// not end it. Events and other messages do. To continue the nap after those, call this again in their tick.
-    pub fn nap_until(&mut self, end: Instant) {
-        self.nap = Some(end);
-    }
-
-    /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
-    pub fn outbox_len(&self, to: ExecutorId) -> usize {
-        self.mailboxes.outbox_len(to)
-    }
-
-    /// Returns the highest [`Io::outbox_len`] of any shard.
-    pub(crate) fn longest_outbox(&self) -> usize {
-        self.mailboxes.longest_outbox()
-    }
-
-    /// Returns the number of messages from this executor that executor `to` has not taken from its mailbox yet.
-    pub fn untaken(&self, to: ExecutorId) -> usize {
-        self.mailboxes.untaken(to)
-    }
-
-    /// Returns whether `executor` is asleep and every message that it sent to this executor has been taken from the
-    /// mailbox.
-    pub fn is_quiet(&self, executor: ExecutorId) -> bool {
-        self.mailboxes.is_parked(executor)
-            && !self.mailboxes.has_new_queues()
-            && self.mailboxes.waiting_from(executor) == 0
-    }
-
-    /// Returns the ID of this executor.
-    pub fn id(&self) -> ExecutorId {
-        self.mailboxes.id()
-    }
-
-    /// Returns the number of shards that this executor can exchange messages with, including itself if it is a shard.
-    pub fn shards(&self) -> usize {
-        self.mailboxes.shards()
-    }
-
-    /// Returns the ID of the control executor, followed by those of the shards.
-    pub fn executors(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
-        std::iter::once(CONTROL).chain(0..self.shards())
-    }
-
-    /// Returns the current executors, for [`Executors::start_more`](super::Executors::start_more).
-    pub fn members(&self) -> Members<M> {
-        self.mailboxes.members()
-    }
-
-    /// Adds the message links between this executor and newly started shards.
-    pub fn add_links(&mut self, links: Links<M>) {
-        self.mailboxes.add_links(links);
-    }
-
-    /// Frees the mailboxes that were idle since the last call.
-    pub fn free_idle_mailboxes(&mut self) {
-        self.mailboxes.free_idle_queues();
-    }
-
-    /// Returns whether messages are waiting for space in the mailbox of a running executor.
-    pub(super) fn has_unsent_messages(&self) -> bool {
-        self.mailboxes.has_unsent()
-    }
-
-    /// Moves the posted messages into the receivers' mailboxes immediately, so that they precede any output that is
-    /// sent later.
-    pub fn flush_messages(&mut self) {
-        let Io { kernel, mailboxes, counters, .. } = self;
-        mailboxes.flush(|event_fd, ring| {
-            counters.wake_ups_sent += 1;
-            ask!(&mut *kernel, driver => driver.wake(event_fd, ring));
-        });
     }
 
     // Interface for the reactor
