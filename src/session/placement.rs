@@ -49,6 +49,16 @@ pub(crate) struct Placement {
     pub after_wait: Option<u16>,
 }
 
+impl Placement {
+    /// Keeps a client that shares locked keys with other clients on their home shard, as if it had just moved there.
+    /// Elsewhere it would relieve no shard, and the keys would travel back and forth.
+    pub(crate) fn stay_if_at_home(&mut self, shard: usize, now_ms: u64) {
+        if self.affinity.get().home() == Some(shard) {
+            self.moved_ms = now_ms;
+        }
+    }
+}
+
 /// A running majority vote on which shard owns a client's keys.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Affinity {

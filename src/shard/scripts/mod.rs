@@ -432,6 +432,9 @@ impl Shard {
                 if invocation.expected.is_some() {
                     self.scripts.review_expected_keys(invocation, &attempt.footprint);
                 }
+                if let Some(number) = attempt.footprint.transaction {
+                    self.note_undeclared_keys(number, attempt.footprint.undeclared.iter());
+                }
                 let delivers = attempt.footprint.has_receivers && !self.env.is_alone() && !invocation.in_block;
                 let hold = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };

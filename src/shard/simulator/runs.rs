@@ -100,6 +100,29 @@ fn clients_share_a_check_out_across_their_fetches() {
 }
 
 #[test]
+fn a_run_borrows_the_keys_that_its_scripts_derive_from_a_counter() {
+    let mut world = World::new(2);
+    let script = "local n = redis.call('incr', KEYS[2]) return n * redis.call('incr', '{a}' .. n)";
+    let (call, clients) = (format!("EVAL \"{script}\" 2 {}", pair(0)), [(); 40].map(|()| world.connect(0)));
+    assert_eq!([(); 2].map(|()| run(&mut world, &call).0), [":1 ", ":2 "]);
+    clients.iter().for_each(|client| world.send(*client, &call));
+    world.settle();
+    (0..40).for_each(|n| assert_eq!(world.replies(clients[n]), format!(":{} ", n + 3)));
+    assert_eq!(run(&mut world, &lines(3, |_| call.clone())), (":43 :44 :45 ".into(), 1));
+    assert_eq!(counter(&world, |all| all.script_fetches), 2);
+
+    // After a wrong prediction, the borrowed key is unchanged also for WATCH.
+    run(&mut world, &format!("SET {{a}}46 7\nSET {} 9", remote(0)));
+    world.send(clients[0], "WATCH {a}46");
+    world.settle();
+    assert_eq!(run(&mut world, &call).0, ":20 ");
+    world.send(clients[0], "MULTI\nINCR {a}46\nEXEC");
+    world.settle();
+    assert_eq!(world.replies(clients[0]), "+OK +OK +QUEUED *1 :8 ");
+    assert_eq!(world.data(), world.data_of_replica());
+}
+
+#[test]
 fn a_full_queue_leaves_commands_to_their_own_transactions() {
     let mut world = World::new(2);
     let clients: Vec<Peer> = (0..RUN_QUEUE_LENGTH + 2).map(|_| world.connect(0)).collect();

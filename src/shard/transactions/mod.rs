@@ -6,7 +6,7 @@
 //! | `locks` | the locks on this shard's keys, and their waiters |
 //! | `in_progress` | the state of the transactions that this shard coordinates |
 //! | `cross_shard` | borrows and returns keys, and runs the work that holds its locks |
-//! | `runs` | lets several commands or scripts use one check-out in turn |
+//! | `runs`, `read_ahead` | lets several commands or scripts use one check-out in turn, and predicts their keys |
 //! | `whole_node` | the queue for the whole-node lock |
 //! | `loans` | the tables that a script borrows under that lock |
 //! | `multi`, `placement`, `growth` | MULTI and EXEC, where a MULTI block runs, and its waits for eviction |
@@ -33,6 +33,7 @@ mod locks;
 pub(super) mod multi;
 mod placement;
 mod postponed;
+mod read_ahead;
 pub(super) mod ready_keys;
 mod rounds;
 mod runs;

@@ -18,14 +18,15 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 
 use super::in_progress::Work;
+use super::read_ahead::ReadAhead;
 use crate::base::clock;
-use crate::base::swarm::threshold;
+use crate::base::swarm::{rare_path, threshold};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
 use crate::shard::pipeline::borrowing::PlannedCommands;
 use crate::shard::{Shard, ShardIo};
-use crate::transaction::checkout::Plan;
+use crate::transaction::checkout::{KeyUse, Plan};
 
 /// The state of a transaction that several commands may use.
 pub(crate) struct Run {
@@ -76,8 +77,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn is_full(&self) -> bool {
-        self.rest.len() + 1 >= RUN_QUEUE_LENGTH
+    fn len(&self) -> usize {
+        usize::from(self.first.is_some()) + self.rest.len()
     }
 
     fn push(&mut self, waiting: Waiting) {
@@ -102,6 +103,7 @@ pub(crate) struct Runs {
     idle: VecDeque<usize>,
     /// The transaction under which a pipelined command is being dispatched.
     pub current: Option<usize>,
+    read_ahead: ReadAhead,
 }
 
 impl Runs {
@@ -158,7 +160,7 @@ impl Shard {
                 unserved.push_back(fingerprint);
                 Queue::default()
             });
-            if !queue.is_full() {
+            if queue.len() < RUN_QUEUE_LENGTH {
                 queue.push(Waiting { client, plan, work });
                 return None;
             }
@@ -193,9 +195,32 @@ impl Shard {
     fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
         let (client, has_scripts) = (first.client, first.work.is_script());
         let planned = client.map(|client| self.plan_ahead(client, has_scripts, &mut first.plan)).unwrap_or_default();
+        if has_scripts {
+            self.add_predicted_keys(queue, 1 + planned.count, &mut first.plan);
+        }
         let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
         let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
         self.transactions.in_progress.set_run(number, run);
+    }
+
+    /// Requests the remote keys that `scripts` of the first client, and then the queued ones, will probably use.
+    fn add_predicted_keys(&mut self, queue: u64, scripts: usize, plan: &mut Plan) {
+        let (Runs { queues, read_ahead, .. }, keyspace) = (&mut self.transactions.runs, self.data.keyspace());
+        let scripts = (scripts + queues.get(&queue).map_or(0, Queue::len)).min(threshold!(RUN_COMMANDS));
+        read_ahead.predict(queue, scripts, |db, name| {
+            rare_path!("a run borrows predicted keys");
+            let hash = keyspace.hasher().hash(name);
+            if !keyspace.slots().contains(hash.slot) {
+                plan.optional_key(KeyUse { db, hash, name, changes: true }, RUN_COMMANDS);
+            }
+        });
+    }
+
+    /// Records the undeclared keys of a script that has ended under the transaction `number`.
+    pub(in crate::shard) fn note_undeclared_keys<'a>(&mut self, number: usize, keys: impl Iterator<Item = KeyUse<'a>>) {
+        if let Some(run) = self.transactions.in_progress.run(number) {
+            self.transactions.runs.read_ahead.record(run.queue, keys);
+        }
     }
 
     /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
@@ -243,6 +268,9 @@ impl Shard {
         if let Some(Waiting { client, work, .. }) = self.take_next_in_queue(number) {
             let run = self.run_of(number);
             (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
+            if let Some(connection) = client.and_then(|socket| self.clients.get_mut(socket)) {
+                connection.client.placement.stay_if_at_home(self.env.id, self.env.now.steady_ms);
+            }
             return self.run_work(io, number, work, false);
         }
         let Run { planned: PlannedCommands { count: planned, .. }, commands, unchanged, .. } = *self.run_of(number);

@@ -28,6 +28,7 @@ pub(super) const SIZED: &[&str] = &[
     "XADD x# 1-* f V, XADD x# 1-* ( M N ), XRANGE x# - + COUNT C, XREVRANGE x# + - COUNT N, XREAD COUNT 9 STREAMS x# 0",
     "SET s# V, RPUSH l# ( V ), RENAME s# s#, COPY l# l# REPLACE, UNLINK l# s#, EXPIRE s#|l# 1000000, LRANGE l# 0 C",
     "SET s# V, EVAL return{redis.call('GETSET',KEYS[1],ARGV[1]),redis.call('GET',ARGV[2])} 1 s# V s#",
+    "EVAL return~redis.call('APPEND',KEYS[2]..redis.call('INCR',KEYS[1])%50,ARGV[1]) 2 jobs job# M",
 ];
 
 const NEWER_COMMANDS: &str = "SET s# N, SET s# N IFEQ|IFNE N, DELEX s# IFEQ|IFNE N, DELIFEQ s# N, DIGEST s#, GET s#, \

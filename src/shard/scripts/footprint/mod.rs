@@ -75,7 +75,7 @@ pub(super) struct Footprint {
     /// The keys that the script has reserved for its use. Empty while the script holds the whole-node lock.
     keys: HashMap<DatabaseAndKeyHash, Key>,
     /// The keys that the script has asked for without declaring or expecting them.
-    undeclared: KeySet,
+    pub undeclared: KeySet,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
     /// The databases that occur in `keys`. Needed because a lock on a key name covers that name in all databases.
@@ -84,7 +84,7 @@ pub(super) struct Footprint {
     unlocked: Claims,
     tickets: Vec<Ticket>,
     /// The transaction under which the script began.
-    transaction: Option<usize>,
+    pub transaction: Option<usize>,
     /// The transactions that fetched undeclared keys, in order.
     fetches: Vec<usize>,
     pub loans: Loans,
