@@ -10,7 +10,8 @@
 //! Invariants
 //! - Batches are collected only while shards answer several clients per tick. A lone writer is never delayed, however
 //!   fast it writes.
-//! - A batch waits for at most [`MAX_DELAY`], not counting the time in which a running sync would make it wait anyway.
+//! - A batch waits for at most [`MAX_DELAY`], or [`MAX_FILE_DELAY`] without replicas. The time in which a running sync
+//!   would make it wait anyway does not count.
 //! - Batches leave in their order of arrival.
 //!
 //! Knows nothing about replicas or files, and reads no clock.
@@ -22,6 +23,8 @@ use crate::journal::log::LogBatch;
 
 /// The longest time for which a batch is collected. A wake-up and a send cost a few percent of this time.
 const MAX_DELAY: Duration = Duration::from_millis(1);
+/// The append-only file collects writes for much longer anyway. This must stay below [`QUIET_TIME`].
+const MAX_FILE_DELAY: Duration = Duration::from_millis(4);
 /// This many bytes that await a sync, or this many batches, are worth a merge at any time.
 const MAX_BYTES: usize = 64 << 10;
 const MAX_BATCHES: usize = 1024;
@@ -43,6 +46,8 @@ pub(super) enum Demand {
     Immediate,
     /// No reply waits for the writes.
     Background,
+    /// Neither a reply nor a replica waits for the writes.
+    FileOnly,
     /// Replies wait for a sync, which cannot begin until a running sync has ended.
     AfterSync,
     /// Replies wait for a sync, which could begin now and would take about `sync_time`.
@@ -124,6 +129,7 @@ impl Collector {
         let nap = match demand {
             Demand::Immediate => return None,
             Demand::Background => Nap { end: self.began + MAX_DELAY, bytes: MAX_BACKGROUND_BYTES },
+            Demand::FileOnly => Nap { end: self.began + MAX_FILE_DELAY, bytes: MAX_BACKGROUND_BYTES },
             Demand::AfterSync => Nap { end: self.arrived_at + QUIET_TIME, bytes: MAX_BYTES },
             Demand::NextSync { sync_time } => {
                 self.note_idle_disk(now);
@@ -172,7 +178,7 @@ mod tests {
     #[test]
     fn a_lone_writer_is_never_delayed() {
         let now = Instant::now();
-        for demand in [Demand::Background, Demand::AfterSync, NEXT_SYNC] {
+        for demand in [Demand::Background, Demand::FileOnly, Demand::AfterSync, NEXT_SYNC] {
             let mut collector = Collector::new(now);
             for bytes in (1..100).rev().map(|n| n * n) {
                 collector.push(batch(1, bytes), now);
@@ -189,6 +195,7 @@ mod tests {
         collector.push(batch(1, 10), now);
         assert_eq!(tick(&mut collector, Demand::Background, now), None);
         assert_eq!(collector.nap(Demand::Background, now), Some(Nap { end, bytes: MAX_BACKGROUND_BYTES }));
+        assert_eq!(collector.nap(Demand::FileOnly, end).map(|nap| nap.end), Some(now + MAX_FILE_DELAY));
         assert_eq!(tick(&mut collector, Demand::Background, end), Some(10));
         collector.push(batch(2, MAX_BACKGROUND_BYTES), end);
         assert_eq!(tick(&mut collector, Demand::Background, end), Some(MAX_BACKGROUND_BYTES));

@@ -23,6 +23,7 @@ impl ControlExecutor {
         ];
         let merge = (WaitReason::Merge, BACKPRESSURE_BYTES as u64);
         let (reason, room) = rooms.into_iter().fold(merge, |least, next| if next.1 < least.1 { next } else { least });
+        self.env.shared.sequencer.set_wants_packed(primary.wants_packed());
         self.env.shared.write_waits.set_bottleneck(reason);
         if self.env.shared.sequencer.set_room(room as usize) {
             order_all(io, || Order::Wake);

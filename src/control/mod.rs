@@ -189,7 +189,10 @@ impl ControlExecutor {
         if self.group.is_some() || self.primary.machine.awaits_writes() {
             return Demand::Immediate;
         }
-        self.files.demand(&self.env.config, self.primary.machine.stream())
+        match self.files.demand(&self.env.config, self.primary.machine.stream()) {
+            Demand::Background if !self.primary.machine.has_replicas() => Demand::FileOnly,
+            demand => demand,
+        }
     }
 
     /// Passes the collected log batches to slot migrations and the replication stream.

@@ -136,6 +136,7 @@ impl ControlExecutor {
                 self.dispatch_stream(io);
             }
             ControlRequest::WaveApplied => self.collect_waves(io),
+            ControlRequest::LotPrepared => {} // the end of the tick takes it
             ControlRequest::Applied => {
                 self.replica.applier.on_virtual_client_done();
                 self.on_applied(io);

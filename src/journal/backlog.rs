@@ -23,8 +23,8 @@ use crate::resp::{ATTACH_MIN_BYTES, Out};
 
 /// The smallest size of the memory blocks that hold the backlog. A block is a sixteenth of the backlog size, clamped
 /// between this and `MAX_BLOCK_BYTES`, so that the backlog holds little more than its configured size.
-const MIN_BLOCK_BYTES: usize = 16 << 10;
-const MAX_BLOCK_BYTES: usize = 64 << 10;
+pub(super) const MIN_BLOCK_BYTES: usize = 16 << 10;
+pub(crate) const MAX_BLOCK_BYTES: usize = 64 << 10;
 
 /// `repl-backlog-size` is at least this (Redis's `CONFIG_REPL_BACKLOG_MIN_SIZE`).
 pub(crate) const MIN_SIZE: u64 = 16 << 10;
@@ -33,6 +33,10 @@ pub(crate) const MIN_SIZE: u64 = 16 << 10;
 pub(crate) const MAX_COPY_BYTES: usize = 4 << 20;
 /// The most bytes of a large value that are copied in one step.
 pub(crate) const COPY_STEP_BYTES: usize = 1 << 20;
+
+pub(super) fn wastes_capacity(bytes: &Vec<u8>) -> bool {
+    bytes.capacity() > bytes.len() + bytes.len() / 2
+}
 
 struct Block {
     start: u64,
@@ -141,7 +145,7 @@ impl Backlog {
         // Blocks are only dropped whole. A very large block would keep too much memory alive when only a few of its
         // bytes are needed.
         let range = MIN_BLOCK_BYTES..=(self.size / 4).max(MAX_BLOCK_BYTES as u64) as usize;
-        if !range.contains(&bytes.len()) || bytes.capacity() > bytes.len() + bytes.len() / 2 {
+        if !range.contains(&bytes.len()) || wastes_capacity(&bytes) {
             return self.append(&bytes);
         }
         self.seal();
@@ -153,7 +157,6 @@ impl Backlog {
         if bytes.len() < MAX_BLOCK_BYTES {
             return self.append(&bytes);
         }
-        self.tail.shrink_to_fit();
         self.seal();
         self.borrowed_bytes += bytes.len();
         self.is_copying = true;
@@ -191,7 +194,8 @@ impl Backlog {
     /// Closes the memory block that is being filled, so that it can be shared with readers.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
-            let tail = std::mem::take(&mut self.tail);
+            let mut tail = std::mem::take(&mut self.tail);
+            tail.shrink_to_fit();
             self.push(tail);
         }
     }

@@ -11,7 +11,8 @@
 
 use std::ops::Range;
 
-use super::backlog::MAX_COPY_BYTES;
+use super::backlog::{MAX_COPY_BYTES, MIN_BLOCK_BYTES, wastes_capacity};
+use super::packed::Packed;
 pub use super::sequencer::Sequencer;
 use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
@@ -28,13 +29,21 @@ pub struct LogBatch {
     pub runs: Vec<Run>,
     /// The number of clients that the shard answered in the batch's tick, as a measure of its load.
     pub clients: usize,
+    /// Compressed copies of parts of `bytes`, in order.
+    pub(crate) packed: Vec<Packed>,
     pub(crate) transit: Transit,
 }
 
 /// The owner of a clone must count its bytes as in transit.
 impl Clone for LogBatch {
     fn clone(&self) -> LogBatch {
-        LogBatch { bytes: self.bytes.clone(), runs: self.runs.clone(), transit: Transit::default(), ..*self }
+        LogBatch {
+            bytes: self.bytes.clone(),
+            runs: self.runs.clone(),
+            packed: Vec::new(),
+            transit: Transit::default(),
+            ..*self
+        }
     }
 }
 
@@ -91,6 +100,14 @@ impl LogBatch {
         self.extend(writes);
         if *count > 1 {
             self.words(last.db.into(), &[b"EXEC"]);
+        }
+    }
+
+    /// Drops spare capacity, if only that would make the backlog copy the batch.
+    pub(crate) fn fit_for_backlog(&mut self) {
+        if self.bytes.len() >= MIN_BLOCK_BYTES && self.runs.len() == 1 && wastes_capacity(&self.bytes) {
+            self.bytes.shrink_to_fit();
+            self.count();
         }
     }
 

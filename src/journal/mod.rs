@@ -12,6 +12,7 @@ pub(crate) mod cursor;
 pub(crate) mod history;
 pub mod log;
 pub(crate) mod merge;
+pub(crate) mod packed;
 mod sequencer;
 pub(crate) mod stream;
 pub(crate) mod written_keys;

@@ -21,6 +21,8 @@ pub struct Sequencer {
     waited_for: AtomicBool,
     /// The part of [`BACKPRESSURE_BYTES`] for which the readers of the stream have no room.
     withheld_bytes: AtomicUsize,
+    /// Whether the control executor compresses the stream for a replica.
+    wants_packed: AtomicBool,
 }
 
 impl Sequencer {
@@ -66,6 +68,17 @@ impl Sequencer {
     /// Whether enough bytes wait to end a nap of the control executor.
     pub(crate) fn is_merge_due(&self) -> bool {
         self.unmerged_bytes() >= self.merge_threshold.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wants_packed(&self, wants: bool) {
+        if wants != self.wants_packed() {
+            self.wants_packed.store(wants, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn wants_packed(&self) -> bool {
+        self.wants_packed.load(Ordering::Relaxed)
     }
 
     /// Whether writing clients must pause, because the bytes that have not been merged yet exceed the room.

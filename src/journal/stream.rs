@@ -13,6 +13,8 @@
 //! turns it on. It stays on after the last follower leaves, for replicas that reconnect, until [`Stream::free`]
 //! (`repl-backlog-ttl`).
 
+use std::mem::take;
+
 use bytes::Bytes;
 use slab::Slab;
 
@@ -20,13 +22,11 @@ use super::backlog::{Backlog, MAX_COPY_BYTES};
 use super::history::{History, Refusal};
 use super::log::LogBatch;
 use super::merge::Merge;
+use super::packed::Packed;
 use crate::base::random::random_hex;
 use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::resp::write_command;
-
-/// A batch of at least this size that uses only one database is moved into the backlog without copying.
-const LARGE_BATCH_BYTES: usize = 32 << 10;
 
 /// Where in the stream a snapshot was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +67,7 @@ pub struct Stream {
     awaited: Option<PendingCut>,
     /// Batch bytes merged since the last [`Stream::take_merged`].
     merged: usize,
+    packed: Vec<Packed>,
     /// For each registered reader, the offset from which it needs the stream.
     followers: Slab<u64>,
 }
@@ -82,6 +83,7 @@ impl Stream {
             selected: None,
             awaited: None,
             merged: 0,
+            packed: Vec::new(),
             followers: Slab::new(),
         }
     }
@@ -112,7 +114,12 @@ impl Stream {
     }
 
     pub fn take_merged(&mut self) -> usize {
-        std::mem::take(&mut self.merged)
+        take(&mut self.merged)
+    }
+
+    /// Takes the compressed pieces of the batches that have been merged since the last call.
+    pub(crate) fn take_packed(&mut self) -> impl Iterator<Item = Packed> {
+        self.packed.drain(..)
     }
 
     // Input
@@ -140,23 +147,22 @@ impl Stream {
         if self.backlog.is_none() || batch.is_empty() {
             return;
         }
-        if batch.bytes.len() > threshold!(MAX_COPY_BYTES) {
-            let (bytes, mut from) = (transit::share_counted(batch.bytes, batch.transit), 0);
-            for run in batch.runs {
-                self.select(run.db);
-                self.append_borrowed(bytes.slice(std::mem::replace(&mut from, run.end)..run.end));
-            }
-            return;
-        }
-        if let [run] = batch.runs[..]
-            && batch.bytes.len() >= threshold!(LARGE_BATCH_BYTES)
-        {
+        let is_borrowed = batch.bytes.len() > threshold!(MAX_COPY_BYTES);
+        let borrowed = is_borrowed.then(|| transit::share_counted(take(&mut batch.bytes), take(&mut batch.transit)));
+        let (mut packed, mut from) = (batch.packed.into_iter().peekable(), 0);
+        for run in &batch.runs {
             self.select(run.db);
-            return self.append_owned(std::mem::take(&mut batch.bytes));
-        }
-        for (db, bytes) in batch.iter() {
-            self.select(db);
-            self.append(bytes);
+            let base = self.offset() - from as u64;
+            while let Some(mut piece) = packed.next_if(|piece| piece.span.end <= run.end as u64) {
+                piece.span = base + piece.span.start..base + piece.span.end;
+                self.packed.push(piece);
+            }
+            match &borrowed {
+                Some(bytes) => self.append_borrowed(bytes.slice(from..run.end)),
+                None if batch.runs.len() == 1 => self.append_owned(take(&mut batch.bytes)),
+                None => self.append(&batch.bytes[from..run.end]),
+            }
+            from = run.end;
         }
     }
 
@@ -186,7 +192,8 @@ impl Stream {
         }
     }
 
-    fn append_owned(&mut self, bytes: Vec<u8>) {
+    /// Appends bytes whose allocation the backlog keeps if it has a suitable size.
+    pub(crate) fn append_owned(&mut self, bytes: Vec<u8>) {
         if let Some(backlog) = &mut self.backlog {
             self.history.advance(bytes.len() as u64);
             backlog.append_owned(bytes);

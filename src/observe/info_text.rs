@@ -322,8 +322,10 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "acl_access_denied_db": "{}", counters.database_denied;
         "repl_frames_input_plain_bytes": "{}", links.framed_input.plain;
         "repl_frames_input_wire_bytes": "{}", links.framed_input.wire;
+        "repl_frames_input_offloaded_bytes": "{}", links.framed_input.by_shards;
         "repl_frames_output_plain_bytes": "{}", links.framed_output.plain;
         "repl_frames_output_wire_bytes": "{}", links.framed_output.wire;
+        "repl_frames_output_offloaded_bytes": "{}", links.framed_output.by_shards;
         "repl_frames_damaged": "{}", links.damaged_frames;
     );
     for (reason, name) in WaitReason::ALL {

@@ -83,11 +83,13 @@ pub(crate) struct Counters {
 pub(crate) struct FramedBytes {
     pub plain: u64,
     pub wire: u64,
+    /// The plain bytes that shards have parsed or compressed for the control executor.
+    pub by_shards: u64,
 }
 
 impl FramedBytes {
     pub(crate) fn add(&mut self, plain: usize, wire: usize) {
-        *self += FramedBytes { plain: plain as u64, wire: wire as u64 };
+        *self += FramedBytes { plain: plain as u64, wire: wire as u64, by_shards: 0 };
     }
 }
 
@@ -95,6 +97,7 @@ impl std::ops::AddAssign for FramedBytes {
     fn add_assign(&mut self, other: FramedBytes) {
         self.plain += other.plain;
         self.wire += other.wire;
+        self.by_shards += other.by_shards;
     }
 }
 

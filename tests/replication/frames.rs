@@ -211,3 +211,41 @@ fn a_replica_leaves_its_memory_to_the_snapshot_and_uses_the_disk_until_that_is_f
     finish_sync(&primary, replica.port);
     assert_eq!(number(primary.port, "sync_partial_ok"), 0);
 }
+
+/// Writes about 5 MB of short commands and blocks in two databases, each of which must be applied exactly once.
+fn write_burst(primary: &Node) {
+    let (mut rng, mut conn, mut bytes) = (Rng::new(1), primary.conn(), b"CLIENT REPLY OFF\r\n".to_vec());
+    for round in 0..10_000 {
+        let (key, value) = (round % 700, (0..40).map(|_| rng.below(30).to_string() + "-value").collect::<String>());
+        bytes.extend(format!("MSET a{key} {value} b{key} 1\r\nMULTI\r\nINCR c{key}\r\nINCR count\r\nEXEC\r\n").bytes());
+        if round % 1500 == 0 {
+            bytes.extend(format!("COPY count d{key}\r\nSELECT {}\r\n", round / 1500 % 2).bytes());
+        }
+    }
+    conn.send_raw(&bytes).unwrap();
+    conn.ok("CLIENT REPLY ON");
+}
+
+#[test]
+fn the_shards_of_a_replica_parse_a_stream_that_has_piled_up() {
+    let primary = start(&[("repl-backlog-size", "32mb")]);
+    let (replica, last) = (start(&[("shards-active", "2"), ("appendonly", "yes")]), start(&[]));
+    let link = Link::to(primary.port);
+    for (node, port) in [(&replica, link.port), (&last, replica.port)] {
+        node.replicate(port);
+        wait_link_up(node);
+    }
+    let pile_up = || {
+        replica.pause();
+        write_burst(&primary);
+        replica.resume();
+        wait_synced(&primary, &[&replica, &last]);
+        number(replica.port, "repl_frames_input_offloaded_bytes")
+    };
+    // Whether a shard or the control executor gets to a lot first depends on the scheduler.
+    assert!((0..20).any(|_| pile_up() > 0));
+    link.limit(Direction::Down, 2_500_000);
+    pile_up();
+    assert!(link.cuts() > 0);
+    assert_eq!([&primary, &replica].map(|node| number(node.port, "sync_full")), [1, 1]);
+}

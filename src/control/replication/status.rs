@@ -42,8 +42,10 @@ impl Stats {
             (&mut counters.output_limit_disconnections, zero.output_limit_disconnections),
             (&mut counters.framed_input.plain, zero.framed_input.plain),
             (&mut counters.framed_input.wire, zero.framed_input.wire),
+            (&mut counters.framed_input.by_shards, zero.framed_input.by_shards),
             (&mut counters.framed_output.plain, zero.framed_output.plain),
             (&mut counters.framed_output.wire, zero.framed_output.wire),
+            (&mut counters.framed_output.by_shards, zero.framed_output.by_shards),
             (&mut counters.damaged_frames, zero.damaged_frames),
             (&mut counters.unexpected_errors, zero.unexpected_errors),
         ] {

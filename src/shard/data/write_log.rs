@@ -5,6 +5,7 @@
 //! locks. The open batch is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
 
 use super::Data;
+use crate::base::swarm::threshold;
 use crate::base::write_waits::WaitReason;
 use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
@@ -16,6 +17,10 @@ use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotSet;
+
+/// The control executor is behind if this much waits for it, which is more than it collects on purpose. Shards
+/// then copy and compress their batches for it.
+const PACKING_LAG_BYTES: usize = 384 << 10;
 
 impl Data {
     /// Logs what a command propagates. `changed` means that the command itself changed data, as opposed to only
@@ -189,7 +194,14 @@ impl Shard {
         let counters = &mut self.metrics.stats.counters;
         counters.journal_batches += 1;
         counters.journal_bytes += batch.bytes.len() as u64;
-        if self.env.shared.sequencer.is_merge_due() {
+        let sequencer = &self.env.shared.sequencer;
+        if sequencer.unmerged_bytes() >= batch.bytes.len() + threshold!(PACKING_LAG_BYTES) {
+            batch.fit_for_backlog();
+            if sequencer.wants_packed() {
+                batch.pack();
+            }
+        }
+        if sequencer.is_merge_due() {
             io.post(CONTROL, Message::Log(batch));
         } else {
             io.post_lazily(CONTROL, Message::Log(batch));

@@ -222,6 +222,8 @@ pub(crate) enum ControlRequest {
     Applied,
     /// A wave that the control executor awaits is applied.
     WaveApplied,
+    /// A shard has finished its work on some of the primary's frames.
+    LotPrepared,
     /// The answer to `Order::Confirm`.
     Confirmed,
     /// A command from the primary's stream has failed.

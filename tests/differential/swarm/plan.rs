@@ -14,6 +14,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("CHUNK_BYTES", 100),
     ("COMMANDS_PER_FETCH", 1),
     ("COMMANDS_PER_TURN", 1),
+    ("DEALING_PAUSE_BYTES", 100),
     ("DIRECT_RECEIVE_BYTES", 100),
     ("EVICTIONS_PER_COMMAND", 1),
     ("EVICTIONS_PER_TURN", 4),
@@ -24,7 +25,6 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("KEEP_BUFFER_BYTES", 16),
     ("KEYS_PER_STEP", 2),
     ("KEYS_PER_VICTIM", 1),
-    ("LARGE_BATCH_BYTES", 100),
     ("LARGE_FROM_BYTES", 100),
     ("MAX_COPY_BYTES", 2000),
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
@@ -33,6 +33,8 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_INTAKE_PLACES", 1),
     ("MAX_IN_FLIGHT_BYTES", 500),
     ("MAX_KEPT_BYTES", 100_000),
+    ("MAX_LOTS", 1),
+    ("MAX_LOT_BYTES", 500),
     ("MAX_PENDING_REPLIES", 4),
     ("MAX_PIECE_BYTES", 500),
     ("MAX_REUSED_BYTES", 16),
@@ -42,14 +44,19 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MESSAGES_PER_TICK", 1),
     ("MIN_LARGE_BYTES", 100),
     ("MIN_LARGE_VALUE_ELEMENTS", 4),
+    ("MIN_LOT_BYTES", 1),
+    ("MIN_PACKED_BYTES", 30),
     ("MIN_SPLIT_BYTES", 500),
     ("MIN_SPLIT_STRING_BYTES", 2000),
+    ("MIN_UNREAD_BYTES", 1),
     ("NEW_KERNEL", 1),
     ("OUTPUT_PAUSE_BYTES", 32 << 10),
     ("OUTPUT_PER_TURN_BYTES", 200),
     ("OVERSHOOT_BYTES", 10_000),
+    ("PACKING_LAG_BYTES", 0),
     ("PARCEL_BYTES", 200),
     ("PIECE_BYTES", 100),
+    ("RECEIVE_BYTES", 2000),
     ("REUSED_BUNDLE_BYTES", 16),
     ("RUN_COMMANDS", 1),
     ("SCRIPT_FETCHES", 1),
@@ -187,6 +194,11 @@ impl Plan {
             plan.ledgers += 2;
             // A buffer that is reused never asks for memory. The first value of a name counts.
             plan.thresholds.insert_str(0, "KEEP_BUFFER_BYTES=500 MAX_REUSED_BYTES=500 REUSED_BUNDLE_BYTES=500 ");
+        }
+        if rng.chance(2) {
+            // A control executor that is behind: shards compress and parse the stream.
+            plan.thresholds.push_str("RECEIVE_BYTES=4000 MIN_LOT_BYTES=1 MIN_UNREAD_BYTES=1 DEALING_PAUSE_BYTES=0 ");
+            plan.thresholds.push_str("PACKING_LAG_BYTES=0 MIN_PACKED_BYTES=30 ");
         }
         plan
     }

@@ -5,6 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::memory;
 use crate::journal::backlog::Backlog;
+use crate::journal::log::{BACKPRESSURE_BYTES, LogBatch};
+use crate::journal::stream::Stream;
 use crate::keyspace::Rng;
 use crate::resp::{Out, write_command};
 use crate::shard::simulator::{number_from_env, seeds};
@@ -230,5 +232,62 @@ proptest! {
         for (sent, out) in links {
             prop_assert!(read(&out.to_vec(), piece_bytes) == (stream[sent.start as usize..sent.end as usize].to_vec(), None));
         }
+    }
+}
+
+#[test]
+fn pieces_that_shards_have_compressed_join_the_stream_of_every_replica() {
+    let (sets, mut by_shards) = (json_sets(1, 200), 0);
+    for seed in seeds(30) {
+        let (mut rng, mut stream, mut encoder) =
+            (Rng::new(seed), Stream::new("id".into(), 1 << 20), Encoder::default());
+        let _follower = stream.register(0);
+        let mut replicas = [true, true, false].map(|compresses| (compresses, 0, Out::default()));
+        for number in 0..12 {
+            let mut batch = Box::new(LogBatch { number, ..LogBatch::default() });
+            for _ in 0..=rng.below(3) {
+                let bytes = sets[rng.below(100)..][..1 + rng.below(100)].concat();
+                batch.append(rng.below(2), &if rng.below(5) == 0 { noise(seed, bytes.len()) } else { bytes });
+            }
+            if rng.below(3) > 0 {
+                batch.pack();
+            }
+            stream.push(batch);
+            encoder.add_packed(stream.take_packed());
+            encoder.begin_round(replicas.len());
+            for (compresses, offset, out) in &mut replicas {
+                let end = stream.offset().saturating_sub(if number < 11 { rng.below(50_000) as u64 } else { 0 });
+                while *offset < end {
+                    *offset = encoder.write_stream(stream.bytes().unwrap(), *offset, &(0..end), *compresses, out);
+                    assert!(*offset <= end);
+                }
+            }
+            encoder.drop_packed(replicas[0].1, stream.offset());
+        }
+        let mut plain = Out::default();
+        stream.bytes().unwrap().read(0, usize::MAX, &mut plain);
+        for (compresses, _, wire) in replicas {
+            assert!(read(&wire.to_vec(), 5000) == (plain.to_vec(), None), "seed {seed}");
+            assert_eq!(wire.len() < plain.len(), compresses);
+        }
+        by_shards += encoder.sent().by_shards;
+    }
+    assert!(by_shards > 0);
+}
+
+#[test]
+fn a_stuck_replica_keeps_no_old_pieces_and_asks_for_no_new_ones() {
+    let (mut backlog, mut encoder, mut batch) = (Backlog::new(1 << 20, 0), Encoder::default(), LogBatch::default());
+    batch.append(0, &vec![7; 3 << 20]);
+    backlog.append(&batch.bytes);
+    let before = memory::thread_transit_bytes();
+    batch.pack();
+    assert_eq!(batch.packed.last().unwrap().span.end, 2 << 20);
+    encoder.add_packed(batch.packed.drain(..));
+    assert!(!encoder.wants_packed(backlog.end()));
+    let sent = encoder.write_stream(&backlog, 0, &(0..backlog.end()), true, &mut Out::default());
+    for (end, is_near) in [(backlog.end(), true), (backlog.end() + BACKPRESSURE_BYTES as u64, false)] {
+        encoder.drop_packed(sent, end);
+        assert_eq!((encoder.wants_packed(end), memory::thread_transit_bytes() > before), (is_near, is_near));
     }
 }

@@ -1,5 +1,6 @@
 //! Writes frames, and compresses the stream where that pays.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use hashbrown::HashMap;
@@ -8,19 +9,22 @@ use lz4_flex::block::{compress_into, compress_into_with_dict, get_maximum_output
 use super::{HEADER_BYTES, Header, Kind, MAX_FRAME_BYTES, WINDOW_BYTES, Window};
 use crate::base::transit::Transit;
 use crate::journal::backlog::Backlog;
+use crate::journal::log::BACKPRESSURE_BYTES;
+use crate::journal::packed::{MAX_PACKED_BYTES, Packed, saves_enough};
 use crate::observe::replication::FramedBytes;
 use crate::resp::Out;
 
 /// A shorter frame, such as a PING, is not compressed.
 const MIN_COMPRESSED_BYTES: usize = 64;
-/// Compression must save this fraction of a frame.
-const MIN_SAVING_DIVISOR: usize = 8;
 /// Each attempt that saves too little doubles the number of frames that are sent without one, up to this.
 const MAX_SKIPPED_FRAMES: u8 = 127;
 /// A dictionary is indexed anew for each frame, so it is at most this many times as long as the frame.
 const DICTIONARY_FACTOR: usize = 16;
 /// The encoded frames that are kept for other replicas are dropped when they take this much.
 const MAX_SHARED_BYTES: usize = 512 << 10;
+/// The pieces that shards have compressed are kept for this much of the stream's end, which one merge can add.
+const PACKED_SPAN_BYTES: u64 = BACKPRESSURE_BYTES as u64;
+const _: () = assert!(MAX_PACKED_BYTES <= MAX_FRAME_BYTES);
 
 /// Returns how much of the preceding stream is worth using as the dictionary for a frame of `len` bytes.
 fn dictionary_len(len: usize) -> usize {
@@ -50,7 +54,7 @@ impl Compressor {
             [] => compress_into(plain, &mut self.out),
             _ => compress_into_with_dict(plain, &mut self.out, dictionary),
         };
-        let len = result.ok().filter(|len| *len <= plain.len() - plain.len() / MIN_SAVING_DIVISOR);
+        let len = result.ok().filter(|len| saves_enough(plain.len(), *len));
         self.backoff_frames = if len.is_some() { 0 } else { (2 * self.backoff_frames + 1).min(MAX_SKIPPED_FRAMES) };
         self.frames_to_skip = self.backoff_frames.saturating_sub(1);
         Some(&self.out[..len?])
@@ -80,6 +84,10 @@ pub(crate) struct Encoder {
     recent: HashMap<(u64, bool), Encoded>,
     payloads: Vec<u8>,
     is_shared: bool,
+    /// The pieces that shards have compressed, in stream order.
+    from_shards: VecDeque<Packed>,
+    /// The end of the foremost compressed frame.
+    compressed_to: Option<u64>,
     sent: FramedBytes,
     transit: Transit,
 }
@@ -97,6 +105,21 @@ impl Encoder {
         }
     }
 
+    pub(crate) fn add_packed(&mut self, pieces: impl Iterator<Item = Packed>) {
+        self.from_shards.extend(pieces);
+    }
+
+    /// Drops the shards' pieces before the offset `unsent`, and those that are too far from the stream's `end`.
+    pub(crate) fn drop_packed(&mut self, unsent: u64, end: u64) {
+        let from = unsent.max(end.saturating_sub(PACKED_SPAN_BYTES));
+        self.from_shards.drain(..self.from_shards.partition_point(|piece| piece.span.start < from));
+    }
+
+    /// Returns whether a replica gets compressed frames, and is near enough to the stream's `end` to use new pieces.
+    pub(crate) fn wants_packed(&self, end: u64) -> bool {
+        self.compressed_to.is_some_and(|offset| end.abs_diff(offset) <= PACKED_SPAN_BYTES)
+    }
+
     fn forget(&mut self) {
         self.recent.clear();
         self.payloads.clear();
@@ -112,6 +135,7 @@ impl Encoder {
     pub(crate) fn write_start(&mut self, sync_position: u64, offset: u64, out: &mut Out) {
         // A new history reuses offsets, but never a connection.
         self.forget();
+        (self.from_shards, self.compressed_to) = Default::default();
         let payload = offset.to_le_bytes();
         out.buf.extend(Header::new(Kind::Start, sync_position, payload.len(), payload.len()).finish(&[&payload]));
         out.buf.extend(payload);
@@ -126,15 +150,31 @@ impl Encoder {
         compresses: bool,
         out: &mut Out,
     ) -> u64 {
+        let mut allowed = allowed.clone();
+        let next = self.from_shards.get(self.from_shards.partition_point(|piece| piece.span.start < offset));
+        match next.filter(|piece| compresses && piece.span.end <= allowed.end) {
+            Some(Packed { span, payload, .. }) if span.start == offset => {
+                let len = (span.end - offset) as usize;
+                out.buf.extend(Header::new(Kind::Lz4, offset, payload.len(), len).finish(&[payload]));
+                out.buf.extend_from_slice(payload);
+                self.sent.add(len, HEADER_BYTES + payload.len());
+                self.sent.by_shards += len as u64;
+                self.compressed_to = self.compressed_to.max(Some(span.end));
+                return span.end;
+            }
+            Some(piece) => allowed.end = piece.span.start,
+            None => {}
+        }
         let fits = |frame: &&Encoded| allowed.start <= frame.span.start && frame.span.end <= allowed.end;
         let known = self.recent.get(&(offset, compresses)).filter(fits).cloned();
-        let frame = known.unwrap_or_else(|| self.encode(backlog, offset, allowed, compresses));
+        let frame = known.unwrap_or_else(|| self.encode(backlog, offset, &allowed, compresses));
         let (len, before) = ((frame.span.end - offset) as usize, out.len());
         out.buf.extend_from_slice(&frame.header);
         if frame.packed.is_empty() {
             backlog.read(offset, len, out);
         } else {
             out.buf.extend_from_slice(&self.payloads[frame.packed]);
+            self.compressed_to = self.compressed_to.max(Some(frame.span.end));
         }
         self.sent.add(len, out.len() - before);
         frame.span.end

@@ -63,6 +63,8 @@ pub(crate) enum Event<'a> {
     Log(Box<LogBatch>),
     /// Bytes of the replication stream that this node, as a replica, has received from its own primary.
     Stream(&'a [u8]),
+    /// Bytes of the stream from this node's primary, in an allocation that the backlog may keep.
+    StreamBlock(Vec<u8>),
     /// A large value within the stream from this node's primary, which is not copied.
     StreamValue(Bytes),
     /// The shards have started the snapshot, at a moment when all keys were locked. From this point they also log their

@@ -261,6 +261,7 @@ impl Primary {
             Event::Commands { link, answer } => self.on_commands(link, answer.as_deref()),
             Event::Log(batch) => self.log(batch, now_ms),
             Event::Stream(bytes) => self.stream.append(bytes),
+            Event::StreamBlock(bytes) => self.stream.append_owned(bytes),
             Event::StreamValue(bytes) => self.stream.append_borrowed(bytes),
             Event::Cut { snapshot, at, header } => self.on_snapshot_cut(snapshot, at, header, now_ms),
             Event::Chunk(chunk) => self.on_snapshot_chunk(*chunk, now_ms),
@@ -347,6 +348,13 @@ impl Primary {
             }
         }
         self.spare.push(out);
+        let unsent = self.links.values().filter_map(|link| link.position).min();
+        self.encoder.drop_packed(unsent.unwrap_or(u64::MAX), self.stream.offset());
+    }
+
+    /// Returns whether a replica would use the batches that shards compress.
+    pub(crate) fn wants_packed(&self) -> bool {
+        !self.links.is_empty() && self.encoder.wants_packed(self.stream.offset())
     }
 
     /// Applies `repl-count-unverified`, also to the clients that are waiting.
@@ -389,6 +397,7 @@ impl Primary {
     fn log(&mut self, batch: Box<LogBatch>, now_ms: u64) {
         let before = self.stream.offset();
         let cut = self.stream.push(batch);
+        self.encoder.add_packed(self.stream.take_packed());
         self.note_batch(self.stream.offset() - before);
         if let Some(offset) = cut {
             if self.saving.awaits_cut() {

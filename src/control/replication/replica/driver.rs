@@ -202,9 +202,13 @@ impl ControlExecutor {
         }
     }
 
+    pub(super) fn must_hold_stream(&self) -> bool {
+        self.replica.is_stream_paused() || self.files.is_disk_lagging()
+    }
+
     /// Sends the complete commands in the primary's stream to the shards.
     pub(in crate::control) fn apply_stream(&mut self, io: &mut ShardIo) {
-        if self.replica.is_stream_paused() || self.files.is_disk_lagging() {
+        if self.must_hold_stream() {
             self.replica.has_pending_units = true;
             return;
         }

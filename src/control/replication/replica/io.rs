@@ -21,6 +21,7 @@ use super::position_state::PositionState;
 use super::stream::Stream;
 use super::sync::Sync;
 use crate::base::clock;
+use crate::base::swarm::threshold;
 use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
 use crate::control::barriers::Barriers;
@@ -30,7 +31,7 @@ use crate::control::{ControlExecutor, Env, order_all};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
 use crate::resp::write_command;
-use crate::runtime::SocketId;
+use crate::runtime::{self, SocketId};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{ShardIo, Shared};
@@ -429,6 +430,11 @@ impl ReplicaSide {
         }
     }
 
+    /// Returns the number of bytes from the primary that wait in the socket.
+    pub(super) fn unread_bytes(&self, io: &mut ShardIo) -> usize {
+        self.connection.as_ref().and_then(|connection| io.fd(connection.socket)).map_or(0, runtime::unread_bytes)
+    }
+
     pub(super) fn is_sending(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| self.links.pending_bytes(connection.socket) > 0)
     }
@@ -472,7 +478,7 @@ impl ReplicaSide {
                 return;
             }
             let Some(buffer) = self.framed.lend(link.takes_input()) else { return };
-            (buffer, RECEIVE_BYTES)
+            (buffer, threshold!(RECEIVE_BYTES))
         } else if link.is_streaming() {
             if self.has_pending_units {
                 return;

@@ -1,10 +1,10 @@
 //! Cuts units of the stream into steps for the shards, and gathers them in a stretch (`shard/sequenced/stretch.rs`).
 //!
-//! This is the only work per command that a replica cannot divide among its shards, so it copies no argument.
+//! This is the control executor's only work per command, so it copies no argument. Shards do it too (`precut.rs`).
 //!
 //! Invariants
 //! - A unit is in the stretch with all its steps, or with none.
-//! - Positions count from the start of the stretch's text, which is a part of the stream's buffer.
+//! - Positions count from the start of the stretch's text.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::routes::{Route, Routes, Shape};
 use super::{Conditions, FollowError};
-use crate::base::transit::{self, Transit, capacity_of};
+use crate::base::transit::{Transit, capacity_of};
 use crate::commands::keys;
 use crate::commands::lookup::Commands;
 use crate::commands::sort::uses_pattern_keys;
@@ -69,13 +69,16 @@ pub(super) struct Cutter {
 
 impl Cutter {
     pub(super) fn new(commands: Arc<Commands>, slots: SlotMap) -> Cutter {
-        Cutter {
-            routes: Routes::new(commands),
-            spans: Vec::new(),
-            large_args: LargeArgs::default(),
-            steps: Steps::new(slots),
-            transit: Transit::default(),
-        }
+        Cutter::with(Routes::new(commands), Steps::new(slots))
+    }
+
+    /// Returns an empty cutter with the same routing.
+    pub(super) fn fork(&self, conditions: Conditions) -> Cutter {
+        Cutter::with(self.routes.clone(), Steps { conditions, ..Steps::new(self.slots().clone()) })
+    }
+
+    fn with(routes: Routes, steps: Steps) -> Cutter {
+        Cutter { routes, spans: Vec::new(), large_args: LargeArgs::default(), steps, transit: Transit::default() }
     }
 
     pub(super) fn slots(&self) -> &SlotMap {
@@ -199,8 +202,8 @@ impl Cutter {
     }
 
     /// Ends the stretch, whose units make up `text`.
-    pub(super) fn finish(&mut self, text: &[u8]) -> (Stretch, Totals) {
-        let (text, totals) = (transit::share(text.len(), text.to_vec()), take(&mut self.steps.totals));
+    pub(super) fn finish(&mut self, text: Bytes) -> (Stretch, Totals) {
+        let totals = take(&mut self.steps.totals);
         let mut stretch = Stretch::new(text, &self.spans, take(&mut self.large_args), &self.steps.by_shard);
         (stretch.has_split_units, stretch.blocks) = (totals.has_split_units, totals.blocks);
         self.spans.clear();

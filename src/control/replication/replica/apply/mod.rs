@@ -17,6 +17,7 @@
 mod cutter;
 mod failures;
 mod message;
+mod precut;
 mod routes;
 
 use std::collections::VecDeque;
@@ -27,17 +28,19 @@ use bytes::Bytes;
 
 use super::stream::{Stream, Unit};
 use crate::base::swarm::threshold;
+use crate::base::transit;
 use crate::commands::lookup::Commands;
 use crate::resp::{OwnedArgs, Proto};
 use crate::runtime::SocketId;
 use crate::session::batch::Origin;
 use crate::shard::Stretch;
 use crate::slots::SlotMap;
-use cutter::{Cutter, Reach, Room};
+use cutter::{Cutter, Reach, Room, Totals};
 use failures::Failures;
 pub(crate) use failures::FollowError;
 use message::ApplyMessage;
 pub use message::MAX_SHARED_BLOCK_ARGS;
+pub(crate) use precut::{Precutter, Section};
 
 /// The limit on steps that shards have not applied yet. At the limit, the stream pauses until half are applied.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
@@ -64,7 +67,7 @@ pub const MAX_WAVE_WEIGHT: usize = 512;
 const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
 /// The states of the node that restrict how the stream is applied.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     /// Whether the node enforces `maxmemory`. No unit is split then, because it may have to be refused as a whole.
     pub limits_memory: bool,
@@ -78,6 +81,12 @@ impl Conditions {
     /// Returns whether the shards may have to hold back writes, in which case waves stay short.
     fn expects_backpressure(self) -> bool {
         self.limits_memory || self.writes_snapshot
+    }
+
+    /// Returns the size at which any stretch ends.
+    fn room(self) -> Room {
+        let weight = if self.expects_backpressure() { MAX_WAVE_WEIGHT } else { usize::MAX };
+        Room { steps: threshold!(MAX_WAVE_STEPS), weight, bytes: threshold!(MAX_PIECE_BYTES) }
     }
 }
 
@@ -237,11 +246,13 @@ impl Applier {
     /// Takes as many units from the stream as the limits allow, and queues the resulting work in [`Applier::ready`].
     pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         self.cutter.set_conditions(self.conditions);
-        while !self.is_paused && !self.is_full && self.marker.is_none() && self.message_start.is_none() {
+        while self.accepts_units() {
             let (start, from) = (stream.offset(), stream.position());
             let end = self.cut_stretch(stream);
             if !self.cutter.is_empty() {
-                self.queue_stretch(start..stream.offset(), &stream.buffer()[from..stream.position()]);
+                let text = &stream.buffer()[from..stream.position()];
+                let (stretch, totals) = self.cutter.finish(transit::share(text.len(), text.to_vec()));
+                self.queue_stretch(start..stream.offset(), stretch, totals);
             }
             self.taken = stream.offset();
             if matches!(end, Ok(StretchEnd::VirtualClient)) {
@@ -258,6 +269,10 @@ impl Applier {
             }
         }
         Ok(StopReason::Busy)
+    }
+
+    fn accepts_units(&self) -> bool {
+        !self.is_paused && !self.is_full && self.marker.is_none() && self.message_start.is_none()
     }
 
     fn cut_stretch(&mut self, stream: &mut Stream) -> Result<StretchEnd, FollowError> {
@@ -296,15 +311,16 @@ impl Applier {
     }
 
     fn room(&self) -> Room {
+        let Room { steps, weight, bytes } = self.conditions.room();
         Room {
-            steps: threshold!(MAX_WAVE_STEPS).min(IN_FLIGHT_UNITS - self.in_flight_steps),
-            weight: if self.conditions.expects_backpressure() { MAX_WAVE_WEIGHT } else { usize::MAX },
-            bytes: threshold!(MAX_PIECE_BYTES).min(threshold!(IN_FLIGHT_BYTES) - self.in_flight_bytes),
+            steps: steps.min(IN_FLIGHT_UNITS - self.in_flight_steps),
+            weight,
+            bytes: bytes.min(threshold!(IN_FLIGHT_BYTES) - self.in_flight_bytes),
         }
     }
 
-    fn queue_stretch(&mut self, Range { start, end }: Range<u64>, text: &[u8]) {
-        let ((stretch, totals), bytes) = (self.cutter.finish(text), (end - start) as usize);
+    fn queue_stretch(&mut self, Range { start, end }: Range<u64>, stretch: Stretch, totals: Totals) {
+        let bytes = (end - start) as usize;
         let weight = if self.conditions.expects_backpressure() { totals.weight } else { 0 };
         self.ready.push_back(Ready::Stretch { stretch, weight });
         self.outstanding.push_back(Outstanding { start, steps: totals.steps, bytes, may_fail: totals.may_fail });

@@ -36,10 +36,11 @@ pub(super) struct Route {
     pub may_fail: bool,
 }
 
+#[derive(Clone)]
 pub(super) struct Routes {
     commands: Arc<Commands>,
     /// Indexed by command ID. `None` for a command that a primary never propagates.
-    table: Vec<Option<Route>>,
+    table: Arc<[Option<Route>]>,
 }
 
 impl Routes {

@@ -227,6 +227,84 @@ proptest! {
         prop_assert!(node.applier.is_idle());
         prop_assert_eq!(node.applier.failures.count, 0);
     }
+
+    #[test]
+    fn precuts_of_any_parts_equal_serial_execution(
+        units in proptest::collection::vec((any::<u8>(), any::<[u8; 3]>()), 1..80),
+        part_bytes in 20usize..900,
+        limits_memory in any::<bool>(),
+    ) {
+        let mut bytes = Vec::new();
+        for (n, (kind, keys)) in units.iter().enumerate() {
+            let unit = unit(*kind, *keys, n);
+            if *kind < 200 {
+                bytes.extend(unit);
+            } else {
+                // A value that looks like commands.
+                write_command(&mut bytes, 3, [&b"APPEND"[..], b"log", &unit.repeat(3)].into_iter());
+            }
+        }
+        let mut node = Node::new();
+        node.applier.conditions.limits_memory = limits_memory;
+        apply_with_precuts(node, &bytes, part_bytes, |_| {});
+    }
+}
+
+/// Precuts all parts of a stream, lets `change` happen, applies them, and checks the result. Returns the adopted bytes.
+fn apply_with_precuts(mut node: Node, bytes: &[u8], part_bytes: usize, change: fn(&mut Applier)) -> usize {
+    let (mut stream, mut backlog, mut adopted) = (Stream::new(0, 0), Vec::new(), 0);
+    let cut = |part| node.applier.precutter(&stream).cut(Bytes::copy_from_slice(part));
+    let sections: Vec<_> = bytes.chunks(part_bytes).flat_map(cut).collect();
+    change(&mut node.applier);
+    for Section { text, precut } in sections {
+        if let Some(blocks) = precut.and_then(|precut| node.applier.adopt(&mut stream, precut)) {
+            backlog.extend(blocks.concat());
+            adopted += text.len();
+        } else {
+            stream.feed(&text);
+        }
+        node.applier.is_paused = false;
+        let mut stop = StopReason::Busy;
+        while stop == StopReason::Busy {
+            stop = node.applier.take(&mut stream).expect("a valid stream");
+            stream.drain(|bytes| backlog.extend_from_slice(bytes));
+            node.collect();
+            node.finish();
+        }
+    }
+    let mut expected = Data::new();
+    run_stream(&mut expected, bytes);
+    assert_eq!((node.data, node.applier.applied_offset()), (expected, bytes.len() as u64));
+    assert!(backlog == bytes);
+    adopted
+}
+
+#[test]
+fn nearly_all_of_an_ordinary_stream_is_precut() {
+    for text in ["APPEND a xyz", "MULTI; APPEND a xyz; DEL bb cc; EXEC", "SELECT 1; APPEND a xy; SELECT 2; APPEND a yz"]
+    {
+        let bytes = encode(text).repeat(2000);
+        assert!(apply_with_precuts(Node::new(), &bytes, 10_007, |_| {}) > bytes.len() * 98 / 100, "{text}");
+    }
+}
+
+#[test]
+fn a_precut_is_dropped_if_the_node_has_changed() {
+    let bytes = encode("MSET a xyz b xyz c xyz").repeat(5);
+    let adopted = |change: fn(&mut Applier)| apply_with_precuts(Node::new(), &bytes, bytes.len(), change);
+    assert_eq!(adopted(|_| {}), bytes.len());
+    assert_eq!(adopted(|applier| applier.set_slots(SlotMap::even_over(2, SHARDS))), 0);
+    assert_eq!(adopted(|applier| applier.conditions.limits_memory = true), 0);
+    assert_eq!(adopted(|applier| applier.is_paused = true), 0);
+}
+
+#[test]
+fn a_precut_leaves_a_missing_database_and_endless_guessing_to_the_parser() {
+    let (node, mut stream) = (Node::new(), Stream::new(0, 0));
+    stream.set_databases(16);
+    let cut = |bytes: Vec<u8>| node.applier.precutter(&stream).cut(bytes.into());
+    assert!(cut(encode("SELECT 16; SET a xyz"))[0].precut.is_none());
+    assert_eq!([9, 99].map(|pings| cut([encode("PING").repeat(pings), encode("SET a xyz")].concat()).len()), [2, 1]);
 }
 
 #[test]

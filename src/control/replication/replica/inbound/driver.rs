@@ -8,15 +8,22 @@ use tracing::{info, warn};
 use super::Inbound;
 use super::file::BlockFile;
 use crate::base::cgroup;
+use crate::base::swarm::threshold;
 use crate::config::Config;
 use crate::control::ControlExecutor;
-use crate::control::replication::frames::{Damage, Reader};
-use crate::control::replication::replica::io::RECEIVE_BYTES;
+use crate::control::replication::frames::Damage;
+use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::replica::apply::Section;
+use crate::control::replication::replica::io::{RECEIVE_BYTES, ReplicaSide};
 use crate::control::replication::replica::link::{Event, Link};
 use crate::control::replication::replica::stream::{self, Stream};
+use crate::control::replication::replica::waves;
 use crate::observe::replication::{FramedBytes, Status};
 use crate::runtime::Signal;
-use crate::shard::ShardIo;
+use crate::runtime::limits::MAILBOX_MESSAGES;
+use crate::shard::control::ControlRequest;
+use crate::shard::{Message, ShardIo, send_to_control};
+use crate::slots::SLOTS;
 
 /// The held stream may take this fraction of the memory, which is half of the least headroom. The current headroom is no
 /// measure: the snapshot is about to fill it, and the disk may have no room for the stream then.
@@ -25,6 +32,10 @@ pub const MEMORY_DIVISOR: usize = 32;
 const MAX_BYTES_PER_STEP: usize = 1 << 20;
 /// A role change gives up the held stream if none of it could be applied for this long, as with a stuck disk.
 pub const MAX_STALL_MS: u64 = 3000;
+/// Frames are dealt while the socket has this much more. It exceeds a TLS record, so the next receive cannot wait.
+const MIN_UNREAD_BYTES: usize = 32 << 10;
+/// Lots go to the owners of slots that are this far apart. The golden ratio spreads them evenly.
+const DEALING_STRIDE: u16 = 10_125;
 
 /// The frames from the current primary, and the totals of all connections.
 #[derive(Default)]
@@ -38,6 +49,8 @@ pub(in crate::control) struct FramedInput {
     /// While a role change waits: the held bytes, and since when their number has not changed.
     stall: Option<(u64, u64)>,
     file: BlockFile,
+    /// The slot whose owner got the last lot.
+    dealt_slot: u16,
     received: FramedBytes,
     damaged_frames: u64,
     peak_bytes: u64,
@@ -88,7 +101,7 @@ impl FramedInput {
 
     /// Ends the input, but keeps the held stream.
     pub(in crate::control) fn end(&mut self, reason: String) {
-        self.inbound.iter_mut().for_each(|inbound| inbound.reader = Reader::default());
+        self.inbound.iter_mut().for_each(|inbound| (inbound.reader, inbound.lots) = Default::default());
         self.ended = Some(reason);
     }
 
@@ -111,6 +124,17 @@ impl FramedInput {
             self.end(damage.to_string());
             T::default()
         })
+    }
+
+    /// Decodes about one receive of the stream, and returns its length.
+    fn decode_into(&mut self, stream: &mut Stream) -> usize {
+        let mut bytes = 0;
+        while bytes < stream::RECEIVE_BYTES
+            && let Some(len) = self.read(|inbound| inbound.read_stream(|plain| deliver(stream, plain)))
+        {
+            bytes += len;
+        }
+        bytes
     }
 
     /// Applies the limits to the held stream, and moves its blocks to and from the file.
@@ -187,22 +211,56 @@ impl ControlExecutor {
 
     /// Decodes and applies the stream until the shards are busy.
     fn apply_frames(&mut self, io: &mut ShardIo) {
-        for _ in 0..MAX_BYTES_PER_STEP / stream::RECEIVE_BYTES {
-            if !self.replica.is_streaming() || self.replica.has_pending_units() {
-                return;
-            }
-            let (framed, stream, mut bytes) = (&mut self.replica.framed, &mut self.replica.stream, 0);
-            while bytes < stream::RECEIVE_BYTES
-                && let Some(len) = framed.read(|inbound| inbound.read_stream(|plain| deliver(stream, plain)))
-            {
-                bytes += len;
-            }
-            framed.is_dry = bytes < stream::RECEIVE_BYTES;
+        let mut step_bytes = 0;
+        while step_bytes < MAX_BYTES_PER_STEP && self.replica.is_streaming() && !self.replica.has_pending_units() {
+            self.replica.deal_frames(io);
+            let bytes = match self.replica.framed.inbound.as_mut().and_then(Inbound::next_section) {
+                Some(section) => self.add_section(io, section),
+                None => self.replica.framed.decode_into(&mut self.replica.stream),
+            };
+            self.replica.framed.is_dry = bytes == 0;
             if bytes == 0 {
                 // This frees the memory of a large command now, instead of at the next frame.
-                return stream.feed(&[]);
+                return self.replica.stream.feed(&[]);
             }
+            step_bytes += bytes;
             self.apply_stream(io);
+        }
+    }
+
+    /// Passes a section to the applier and the backlog, or else to the parser. Returns its length.
+    fn add_section(&mut self, io: &mut ShardIo, Section { text, precut }: Section) -> usize {
+        let (precut, replica) = (precut.filter(|_| !self.must_hold_stream()), &mut self.replica);
+        replica.applier.conditions = waves::conditions(&self.env);
+        match precut.and_then(|precut| replica.applier.adopt(&mut replica.stream, precut)) {
+            Some(blocks) => {
+                blocks.into_iter().for_each(|block| self.drive_primary(io, PrimaryEvent::StreamBlock(block)))
+            }
+            None => deliver(&mut replica.stream, &text),
+        }
+        text.len()
+    }
+}
+
+impl ReplicaSide {
+    /// Sends the received frames to the shards, if both they and more input wait for this executor.
+    fn deal_frames(&mut self, io: &mut ShardIo) {
+        let is_behind = self.framed.inbound.as_ref().is_some_and(Inbound::may_deal)
+            && self.applier.has_underfed_shards()
+            && self.unread_bytes(io) >= threshold!(MIN_UNREAD_BYTES);
+        while is_behind && let Some(job) = self.framed.inbound.as_mut().and_then(Inbound::deal) {
+            self.framed.dealt_slot = (self.framed.dealt_slot + DEALING_STRIDE) % SLOTS;
+            let cutter = self.applier.precutter(&self.stream);
+            let prepare = Message::Question(Box::new(move |_, io| {
+                if job.run(cutter) {
+                    send_to_control(io, ControlRequest::LotPrepared);
+                }
+            }));
+            // A stuck shard must not collect jobs. The lot of a dropped job returns.
+            let shard = self.applier.slots().shard_of(self.framed.dealt_slot);
+            if io.untaken(shard) < MAILBOX_MESSAGES {
+                io.post(shard, prepare);
+            }
         }
     }
 }

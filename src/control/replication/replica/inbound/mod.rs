@@ -13,10 +13,12 @@
 mod buffer;
 pub mod driver;
 mod file;
+mod lots;
 #[cfg(test)]
 mod tests;
 
 use buffer::Buffer;
+use lots::Lots;
 
 use crate::control::replication::frames::{Damage, Decoder, Frame, Kind, Reader};
 use crate::observe::replication::FramedBytes;
@@ -45,6 +47,7 @@ pub(crate) struct Inbound {
     is_starved: bool,
     decoder: Decoder,
     held: Option<Box<Held>>,
+    lots: Lots,
     limit_bytes: Option<u64>,
     received: FramedBytes,
 }
@@ -120,13 +123,16 @@ impl Inbound {
             self.held.take_if(|held| held.bytes == 0 || result.is_err());
             return result;
         }
-        let Some(frame) = self.reader.next()? else {
+        let reader = if self.lots.is_empty() { Some(&mut self.reader) } else { self.lots.returned.as_mut() };
+        let Some(reader) = reader else { return Ok(None) };
+        let Some(frame @ Frame { stream_len, .. }) = reader.next()? else {
             self.is_starved = true;
             return Ok(None);
         };
         take(self.decoder.decode(frame)?);
-        self.received.add(frame.stream_len, frame.bytes.len());
-        Ok(Some(frame.stream_len))
+        self.received.add(stream_len, frame.bytes.len());
+        self.lots.returned.take_if(|reader| reader.pending_bytes() == 0);
+        Ok(Some(stream_len))
     }
 }
 

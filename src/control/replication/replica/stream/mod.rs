@@ -148,6 +148,10 @@ impl Stream {
         self.databases = databases;
     }
 
+    pub(super) fn databases(&self) -> u16 {
+        self.databases
+    }
+
     /// Returns the replication offset after the last consumed command or MULTI block.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
@@ -280,6 +284,19 @@ impl Stream {
         self.offset += bytes as u64;
         self.start += bytes;
         self.parsed = self.start;
+    }
+
+    /// Returns whether the received bytes end with a unit, and have all been consumed and drained.
+    pub(super) fn may_skip(&self) -> bool {
+        self.may_scan() && self.pending_bytes() == 0 && self.drained == self.start
+    }
+
+    /// Advances past whole units that the stream does not receive, after which `database` is selected.
+    pub(super) fn skip(&mut self, bytes: usize, database: u16) {
+        debug_assert!(self.may_skip());
+        self.offset += bytes as u64;
+        self.received = self.offset;
+        self.select(database);
     }
 
     /// Returns the length in bytes of the command or MULTI block that [`Stream::unit`] has found.

@@ -4,9 +4,11 @@
 //! all errors, to the parser.
 
 use crate::resp::Span;
+use crate::types::numbers::parse_u64;
 
 pub(crate) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub(crate) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 
 /// The size of the longest length line that is scanned: a marker, five digits and CRLF.
 const MAX_LINE_BYTES: usize = 8;
@@ -22,6 +24,13 @@ pub(crate) fn command(text: &[u8], at: usize, spans: &mut Vec<Span>) -> Option<u
         at = start + length + 2;
     }
     (count > 0 && at <= text.len()).then_some(at)
+}
+
+/// Returns the database of the SELECT at `text[at]`, and the position after it.
+pub(crate) fn select(text: &[u8], at: usize) -> Option<(u16, usize)> {
+    let (length, start) = length_line(text, at + SELECT.len(), b'$').filter(|_| text[at..].starts_with(SELECT))?;
+    let digits = text.get(start..start + length + 2)?.strip_suffix(b"\r\n")?;
+    Some((parse_u64(digits)?.try_into().ok()?, start + length + 2))
 }
 
 /// Returns the number in a length line, and the position after the line.
