@@ -76,12 +76,17 @@ impl Shard {
         if may_be_slow {
             self.env.set_busy_since(self.metrics.command_began());
         }
-        let outcome = out.write_reply(proto, max_bytes, |out| {
-            refused?;
-            let outcome;
-            (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now);
-            outcome
-        });
+        let outcome = out.write_reply(
+            proto,
+            max_bytes,
+            #[inline(always)]
+            |out| {
+                refused?;
+                let outcome;
+                (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now);
+                outcome
+            },
+        );
         if may_be_slow {
             self.env.set_busy_since(0);
         }

@@ -175,7 +175,10 @@ impl Part {
 }
 
 #[derive(Default)]
+#[repr(C)]
 pub(crate) struct Bundle {
+    /// The number of parts that have finished. It comes first, to share a cache line with the reference count.
+    finished: AtomicUsize,
     batch: Batch,
     pub(super) units: Vec<Unit>,
     /// For each request in `batch`, how it was cut.
@@ -206,8 +209,6 @@ pub(crate) struct Bundle {
     /// Whether the bundle is a log batch.
     pub(super) is_logged: bool,
     pub(super) placement: Placement,
-    /// The number of parts that have finished.
-    finished: AtomicUsize,
     transit: Transit,
 }
 
