@@ -223,7 +223,7 @@ def shards(run: Run) -> list[Row]:
 def serial(run: Run) -> list[Row]:
     """the stages of a write that more shards cannot divide"""
     rows = ceilings.serial_stages(run.bench(7, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY))
-    return columns(rows, "load", "stage", "CPU µs", "ceiling, million/s", "shards fed")
+    return columns(rows, "load", "stage", "CPU µs at two shards' rate", "CPU µs", "ceiling, million/s", "shards fed")
 
 
 def apply(run: Run) -> list[Row]:

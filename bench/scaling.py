@@ -18,11 +18,13 @@ from dataclasses import replace
 from harness.applying import apply
 from harness.ceilings import serial
 from harness.comparisons import always, crossing, defaults, latency, loads, shards
+from harness.paced import paced
 from harness.programs import CPUS, Placement, Program, divide_cpus, find_peers, parse_build, run_script
 from harness.turns import Bench, Options
 
 SCENARIOS = {
-    scenario.__name__: scenario for scenario in (shards, loads, crossing, always, defaults, latency, serial, apply)
+    scenario.__name__: scenario
+    for scenario in (shards, loads, crossing, always, defaults, latency, paced, serial, apply)
 }
 # From this many CPUs on, the load gets half of them.
 LARGE_MACHINE_CPUS = 8
@@ -125,7 +127,7 @@ def main() -> None:
             seconds = max(seconds, MIN_LATENCY_TURN_SECONDS)
         if name == "shards" and not arguments.seconds:
             seconds = max(seconds, MIN_SHARDS_TURN_SECONDS)
-        print(f"## {name}\n" if name == "apply" else f"## {name}, in turns of {seconds} s\n", flush=True)
+        print(f"## {name}\n" if name in ("apply", "paced") else f"## {name}, in turns of {seconds} s\n", flush=True)
         with ExitStack() as stack:
             bench = Bench(replace(options, turn_seconds=seconds), stack)
             SCENARIOS[name](bench)

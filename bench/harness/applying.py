@@ -9,10 +9,10 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from .ceilings import CONTROL
 from .comparisons import REDIS_AND_VALKEY, builds, fastest, of_kind, peers, ratio
 from .programs import BenchError
 from .servers import (
+    CONTROL,
     FIRST_KEY,
     HOST,
     KEY_PREFIX,

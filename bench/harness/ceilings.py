@@ -4,7 +4,7 @@ from dataclasses import replace
 from statistics import linear_regression
 
 from .loads import DBSIZE, MSET_8, MULTI, PUBLISH, SET, Load
-from .servers import Setup
+from .servers import CONTROL, Setup
 from .tables import Row, print_table
 from .turns import Bench, Figure, Series, Turn
 
@@ -13,7 +13,6 @@ CORE_COUNTS = 16, 64
 SHARDS = 2
 
 # Patterns for the names of threads.
-CONTROL = "basalt-repl"
 SHARD = r"basalt-\d+"
 HELPER = f"(?!{CONTROL}|{SHARD})"
 
@@ -49,18 +48,20 @@ def shard_visits(bench: Bench) -> list[Row]:
 
 
 def measure_stages(bench: Bench, load: Load, setups: list[Setup], stages: dict[str, Figure]) -> list[Row]:
-    results = bench.measure(load, setups)
-    rows = [stage_row(series, name, figure) for name, figure in stages.items() for series in results]
+    results = bench.measure(load, [replace(setup, saturates_control=on) for setup in setups for on in (False, True)])
+    pairs = list(zip(results[::2], results[1::2], strict=True))
+    rows = [stage_row(*pair, name, figure) for name, figure in stages.items() for pair in pairs]
     print_table(f"Serial stages of {load.title}", rows)
     return [{"load": load.title} | row for row in rows]
 
 
-def stage_row(series: Series, name: str, figure: Figure) -> Row:
+def stage_row(series: Series, saturated: Series, name: str, figure: Figure) -> Row:
     """A stage on one thread serves at most one request per its CPU time, however many shards feed it."""
-    stage_us, shards_us = series.median(figure), series.median(lambda turn: turn.cpu_us(SHARD))
+    stage_us, shards_us = saturated.median(figure), series.median(lambda turn: turn.cpu_us(SHARD))
     row = {
         "server": series.name,
         "stage": name,
+        "CPU µs at two shards' rate": f"{series.median(figure):.3f}",
         "CPU µs": f"{stage_us:.3f}",
         "ceiling, million/s": f"{1 / stage_us:.2f}" if stage_us else "none",
         "shards' CPU µs": f"{shards_us:.2f}",

@@ -1,5 +1,6 @@
 """Starts and fills servers, and reads their counters from INFO and /proc."""
 
+import ctypes
 import os
 import re
 import socket
@@ -25,6 +26,10 @@ REPLY_TIMEOUT_SECONDS = 30
 # Far more than a server needs for the requests that are in flight when a generator stops.
 MAX_IDLE_WAIT_SECONDS = 2
 IDLE_POLL_SECONDS = 0.0005
+# The name of the control executor's thread.
+CONTROL = "basalt-repl"
+PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
+WAIT_FOR_THREADS = 0x40000000
 
 
 def until(what: str, holds: Callable[[], bool]) -> None:
@@ -95,6 +100,8 @@ class Setup:
     host: str = HOST
     # A command that runs its arguments, for example in a cgroup.
     launcher: tuple[str, ...] = ()
+    # Whether work piles up for the control executors of Basalt and its replica, as if they had many shards.
+    saturates_control: bool = False
 
     @property
     def name(self) -> str:
@@ -151,6 +158,11 @@ def stat_fields(folder: Path) -> list[str]:
     return (folder / "stat").read_text().rpartition(")")[2].split()
 
 
+def ptrace(request: int, thread: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).ptrace(request, thread, None, None):
+        raise BenchError(f"A thread of the server cannot be suspended: {os.strerror(ctypes.get_errno())}")
+
+
 class Server:
     def __init__(self, setup: Setup, pid: int, port: int) -> None:
         self.setup, self.pid, self.port = setup, pid, port
@@ -200,6 +212,27 @@ class Server:
                 threads[task.name] = Thread((task / "comm").read_text().strip(), cpu_ns, switches)
         user, system = stat_fields(self.proc)[11:13]
         return Usage(threads, int(user), int(system))
+
+    def control_thread(self) -> int:
+        return min(int(tid) for tid, thread in self.usage().threads.items() if thread.name.startswith(CONTROL))
+
+    @contextmanager
+    def suspended_control(self) -> Iterator[None]:
+        thread = self.control_thread()
+        ptrace(PTRACE_SEIZE, thread)
+        ptrace(PTRACE_INTERRUPT, thread)
+        os.waitpid(thread, WAIT_FOR_THREADS)
+        try:
+            yield
+        finally:
+            ptrace(PTRACE_DETACH, thread)
+
+    def starve_control(self, cpu: int) -> None:
+        """Lets the control executor run only while the shards have no work."""
+        for tid in self.usage().threads:
+            with suppress(ProcessLookupError):
+                os.sched_setaffinity(int(tid), [cpu])
+        os.sched_setscheduler(self.control_thread(), os.SCHED_IDLE, os.sched_param(0))
 
     def total_cpu_seconds(self) -> float:
         """Includes the threads and child processes that have ended."""
@@ -288,4 +321,6 @@ def start(setup: Setup, cpus: Sequence[int], preload: Callable[[Server], None] =
             server.connection.ask("SET", f"{KEY_PREFIX}{FIRST_KEY}", VALUE)
             server.replica = replica
             server.await_replica()
+            if setup.saturates_control:
+                replica.starve_control(cpus[-1])
         yield server

@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from statistics import median
 
@@ -94,8 +94,9 @@ class LoadedServer:
         """Lets the generator run, and returns how long the server took to serve its requests."""
         began = time.monotonic()
         self.generator.send_signal(signal.SIGCONT)
-        wait(seconds)
-        self.generator.send_signal(signal.SIGSTOP)
+        with self.server.suspended_control() if self.server.setup.saturates_control else nullcontext():
+            wait(seconds)
+            self.generator.send_signal(signal.SIGSTOP)
         self.check_generator()
         os.waitid(os.P_PID, self.generator.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         self.server.connection.ask("PING")

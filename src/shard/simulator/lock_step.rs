@@ -14,10 +14,18 @@ const CLIENTS: usize = 1000;
 const TICKS_PER_MS: usize = 10;
 const REPLY: &[u8] = b"+OK\r\n";
 
+/// Shows `bench/cache_lines.c` which shard runs from now on, or with -1 that none does.
+#[inline(never)]
+extern "C" fn lock_step_switch_to(shard: isize) {
+    // The text keeps this function from being merged with another.
+    std::hint::black_box((shard, "switch"));
+}
+
 /// Runs one tick of every shard, with the given input of its clients. Messages arrive in the next tick.
 #[inline(never)]
 fn tick_all(world: &World, input: &[Vec<(Peer, Vec<u8>)>]) {
     for (core, input) in input.iter().enumerate() {
+        lock_step_switch_to(core as isize);
         world.with(core, |shard, io| {
             shard.prepare_tick(io);
             for (peer, bytes) in input {
@@ -27,7 +35,8 @@ fn tick_all(world: &World, input: &[Vec<(Peer, Vec<u8>)>]) {
             testing::deliver_messages(shard, io);
         });
     }
-    for core in &world.cores {
+    for (id, core) in world.cores.iter().enumerate() {
+        lock_step_switch_to(id as isize);
         core.with(|shard, io| {
             shard.end_tick(io);
             memory::settle();
@@ -35,6 +44,7 @@ fn tick_all(world: &World, input: &[Vec<(Peer, Vec<u8>)>]) {
         });
         testing::run_tasks(core);
     }
+    lock_step_switch_to(-1);
 }
 
 #[test]
