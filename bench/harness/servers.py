@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from .programs import BenchError, Kind, Program, ReplyError, running
+from .programs import LIBC, BenchError, Kind, Program, ReplyError, running
 
 HOST = "127.0.0.1"
 KEYS = 100_000
@@ -159,7 +159,7 @@ def stat_fields(folder: Path) -> list[str]:
 
 
 def ptrace(request: int, thread: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).ptrace(request, thread, None, None):
+    if LIBC.ptrace(request, thread, None, None):
         raise BenchError(f"A thread of the server cannot be suspended: {os.strerror(ctypes.get_errno())}")
 
 

@@ -6,6 +6,7 @@
 #[expect(unsafe_code)]
 pub mod address_space;
 pub(crate) mod cgroup;
+pub(crate) mod checksum;
 #[expect(unsafe_code)]
 pub mod clock;
 pub(crate) mod files;

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use super::Annotation;
 use super::annotations::MAX_LINE_BYTES;
+use crate::base::checksum::StreamDigest;
 
 pub(super) const SUM_PREFIX: &str = "#SUM:";
 const PART_PREFIX: &str = "#PART";
@@ -23,7 +24,7 @@ const READ_BYTES: usize = 256 << 10;
 /// The running checksum of a file's first `len` bytes.
 #[derive(Clone, Default)]
 pub(crate) struct Checksum {
-    digest: crc64fast::Digest,
+    digest: StreamDigest,
     len: u64,
 }
 

@@ -26,7 +26,7 @@ mod read;
 pub(super) mod tests;
 mod write;
 
-use crc_fast::{CrcAlgorithm, Digest};
+use crate::base::checksum::StreamDigest;
 
 pub(crate) use read::{Decoder, Frame, Reader, Unverified};
 pub(crate) use write::{Encoder, Writer};
@@ -78,22 +78,21 @@ impl std::fmt::Display for Damage {
 /// A header whose checksum does not cover the payload yet.
 struct Header {
     fields: [u8; CHECKED_FIELD_BYTES],
-    digest: Digest,
+    digest: StreamDigest,
 }
 
 impl Header {
     fn new(kind: Kind, position: u64, payload_len: usize, plain_len: usize) -> Header {
         debug_assert!([payload_len, plain_len].iter().all(|len| (1..=MAX_FRAME_BYTES).contains(len)));
         let fields = kind as u64 | (payload_len as u64 - 1) << 8 | (plain_len as u64 - 1) << 24;
-        // This is crc64fast's checksum, but crc-fast also uses the 512-bit instructions.
-        let mut digest = Digest::new(CrcAlgorithm::Crc64Xz);
-        digest.update(&(u128::from(position) | u128::from(fields) << 64).to_le_bytes()[..8 + FIELD_BYTES]);
-        Header { fields: (fields | digest.finalize() << (8 * FIELD_BYTES)).to_le_bytes(), digest }
+        let mut digest = StreamDigest::default();
+        digest.write(&(u128::from(position) | u128::from(fields) << 64).to_le_bytes()[..8 + FIELD_BYTES]);
+        Header { fields: (fields | digest.sum64() << (8 * FIELD_BYTES)).to_le_bytes(), digest }
     }
 
     fn finish(mut self, payload: &[&[u8]]) -> [u8; HEADER_BYTES] {
-        payload.iter().for_each(|piece| self.digest.update(piece));
-        (u128::from(u64::from_le_bytes(self.fields)) | u128::from(self.digest.finalize()) << 64).to_le_bytes()
+        payload.iter().for_each(|piece| self.digest.write(piece));
+        (u128::from(u64::from_le_bytes(self.fields)) | u128::from(self.digest.sum64()) << 64).to_le_bytes()
     }
 }
 
