@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::base::memory::good_size;
 use crate::base::swarm::{rare_path, threshold};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
@@ -35,7 +36,7 @@ pub(crate) const MAX_COPY_BYTES: usize = 4 << 20;
 pub(crate) const COPY_STEP_BYTES: usize = 1 << 20;
 
 pub(super) fn wastes_capacity(bytes: &Vec<u8>) -> bool {
-    bytes.capacity() > bytes.len() + bytes.len() / 2
+    good_size(bytes.capacity()) > bytes.len() + bytes.len() / 2
 }
 
 struct Block {
@@ -203,7 +204,7 @@ impl Backlog {
     fn push(&mut self, bytes: Vec<u8>) {
         debug_assert!(self.tail.is_empty());
         assert!(self.blocks.back().is_none_or(|last| last.end() == self.tail_start), "the backlog has a gap");
-        let capacity = bytes.capacity();
+        let capacity = good_size(bytes.capacity());
         let block = Block { start: self.tail_start, bytes: Bytes::from(bytes), capacity };
         self.tail_start = block.end();
         self.blocks_capacity += capacity;
@@ -386,5 +387,14 @@ mod tests {
                 prop_assert_eq!(read(&backlog, from, max), bytes(from, expected));
             }
         }
+    }
+
+    /// Memory that the backlog does not report counts as data, and evicts keys.
+    #[test]
+    fn its_memory_includes_the_rounding_of_adopted_blocks() {
+        let (before, mut backlog) = (crate::base::memory::thread_data_bytes(), Backlog::new(64 << 20, 0));
+        (0..100).for_each(|_| backlog.append_owned(vec![0; 33_000]));
+        let allocated = (crate::base::memory::thread_data_bytes() - before) as usize;
+        assert!(allocated.abs_diff(backlog.memory()) < allocated / 100, "{allocated} {}", backlog.memory());
     }
 }

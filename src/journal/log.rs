@@ -31,6 +31,8 @@ pub struct LogBatch {
     pub clients: usize,
     /// Compressed copies of parts of `bytes`, in order.
     pub(crate) packed: Vec<Packed>,
+    /// Whether [`LogBatch::fit_for_backlog`] has prepared the batch.
+    pub(crate) is_fitted: bool,
     pub(crate) transit: Transit,
 }
 
@@ -103,9 +105,10 @@ impl LogBatch {
         }
     }
 
-    /// Drops spare capacity, if only that would make the backlog copy the batch.
+    /// Lets the backlog adopt the batch instead of copying it, if it is large enough for a block.
     pub(crate) fn fit_for_backlog(&mut self) {
-        if self.bytes.len() >= MIN_BLOCK_BYTES && self.runs.len() == 1 && wastes_capacity(&self.bytes) {
+        self.is_fitted = self.bytes.len() >= MIN_BLOCK_BYTES && self.runs.len() == 1;
+        if self.is_fitted && wastes_capacity(&self.bytes) {
             self.bytes.shrink_to_fit();
             self.count();
         }
@@ -115,6 +118,7 @@ impl LogBatch {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.runs.clear();
+        debug_assert!(self.packed.is_empty(), "only a finished batch is packed");
     }
 
     /// Iterates over the groups of consecutive commands in the same database. Yields each group's database and bytes.

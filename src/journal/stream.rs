@@ -28,6 +28,10 @@ use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::resp::write_command;
 
+/// A batch of at least this size that uses only one database is moved into the backlog without copying. A copy has no spare
+/// capacity, so a smaller batch is moved only while the control executor is behind.
+const LARGE_BATCH_BYTES: usize = 32 << 10;
+
 /// Where in the stream a snapshot was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CutAt {
@@ -147,6 +151,7 @@ impl Stream {
         if self.backlog.is_none() || batch.is_empty() {
             return;
         }
+        let is_moved = batch.is_fitted || batch.runs.len() == 1 && batch.bytes.len() >= threshold!(LARGE_BATCH_BYTES);
         let is_borrowed = batch.bytes.len() > threshold!(MAX_COPY_BYTES);
         let borrowed = is_borrowed.then(|| transit::share_counted(take(&mut batch.bytes), take(&mut batch.transit)));
         let (mut packed, mut from) = (batch.packed.into_iter().peekable(), 0);
@@ -159,7 +164,7 @@ impl Stream {
             }
             match &borrowed {
                 Some(bytes) => self.append_borrowed(bytes.slice(from..run.end)),
-                None if batch.runs.len() == 1 => self.append_owned(take(&mut batch.bytes)),
+                None if is_moved => self.append_owned(take(&mut batch.bytes)),
                 None => self.append(&batch.bytes[from..run.end]),
             }
             from = run.end;

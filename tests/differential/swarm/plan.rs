@@ -25,6 +25,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("KEEP_BUFFER_BYTES", 16),
     ("KEYS_PER_STEP", 2),
     ("KEYS_PER_VICTIM", 1),
+    ("LARGE_BATCH_BYTES", 100),
     ("LARGE_FROM_BYTES", 100),
     ("MAX_COPY_BYTES", 2000),
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
