@@ -292,4 +292,13 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn sharing_locked_keys_keeps_a_client_only_on_its_home_shard() {
+        let mut placement = Placement::default();
+        (0..MAX_SCORE).for_each(|_| placement.affinity.update(|affinity| affinity.with_sample(1)));
+        placement.stay_if_at_home(1, 5);
+        placement.stay_if_at_home(0, 9);
+        assert_eq!(placement.moved_ms, 5);
+    }
 }

@@ -4,7 +4,7 @@
 //! cost a round trip, during which all other scripts on the counter wait.
 //!
 //! Invariants
-//! - A predicted key is optional (`pipeline/borrowing.rs`), so a wrong prediction changes no result.
+//! - A predicted key is optional (`pipeline/borrowing.rs`), so a wrong prediction only locks it for nothing.
 //! - Keys are predicted only if each script of the queue's previous run has used the next number. So shards that take
 //!   turns on one counter predict nothing.
 

@@ -86,7 +86,7 @@ pub(crate) struct Encoder {
     is_shared: bool,
     /// The pieces that shards have compressed, in stream order.
     from_shards: VecDeque<Packed>,
-    /// The end of the foremost compressed frame.
+    /// The highest offset that any replica has been sent in a compressed frame.
     compressed_to: Option<u64>,
     sent: FramedBytes,
     transit: Transit,

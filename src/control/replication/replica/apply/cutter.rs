@@ -1,6 +1,6 @@
 //! Cuts units of the stream into steps for the shards, and gathers them in a stretch (`shard/sequenced/stretch.rs`).
 //!
-//! This is the control executor's only work per command, so it copies no argument. Shards do it too (`precut.rs`).
+//! This is the control executor's only work per command, so it copies no argument. `precut.rs` runs it on shards.
 //!
 //! Invariants
 //! - A unit is in the stretch with all its steps, or with none.

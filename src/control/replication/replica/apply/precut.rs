@@ -17,6 +17,9 @@ use crate::slots::SlotMap;
 
 /// After this many guesses that gave no stretch, the parser gets the rest. Each may have scanned the whole text.
 const MAX_FAILED_GUESSES: usize = 64;
+/// The parser gets all of a text with more gaps before its stretches. A gap such as a RENAME takes a round trip, which the
+/// parser shares among many. Blocks at both ends of a text cause three gaps.
+const MAX_GAPS: usize = 4;
 
 /// Consecutive bytes of the stream, and the stretch that they are assumed to form.
 pub(crate) struct Section {
@@ -49,10 +52,14 @@ pub(crate) struct Precutter {
 
 impl Precutter {
     /// Divides all of `text` into sections.
-    pub(crate) fn cut(mut self, mut text: Bytes) -> Vec<Section> {
-        let (mut sections, mut guess, mut failures) = (Vec::new(), 0, 0);
+    pub(crate) fn cut(mut self, whole: Bytes) -> Vec<Section> {
+        let (mut text, mut sections, mut guess, mut failures, mut gaps) = (whole.clone(), Vec::new(), 0, 0, 0);
         while guess < text.len() && failures < MAX_FAILED_GUESSES {
             if let Some(section) = self.cut_stretch(text.slice(guess..)) {
+                gaps += usize::from(guess > 0);
+                if gaps > MAX_GAPS {
+                    return vec![Section { text: whole, precut: None }];
+                }
                 sections.extend((guess > 0).then(|| Section { text: text.slice(..guess), precut: None }));
                 (text, guess) = (text.slice(guess + section.text.len()..), 0);
                 sections.push(section);

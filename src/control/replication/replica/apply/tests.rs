@@ -289,6 +289,12 @@ fn nearly_all_of_an_ordinary_stream_is_precut() {
 }
 
 #[test]
+fn cross_shard_commands_stay_together_so_that_they_share_round_trips() {
+    let bytes = encode("SET a xyz; RENAME a b").repeat(30);
+    assert_eq!(apply_with_precuts(Node::new(), &bytes, bytes.len(), |_| {}), 0);
+}
+
+#[test]
 fn a_precut_is_dropped_if_the_node_has_changed() {
     let bytes = encode("MSET a xyz b xyz c xyz").repeat(5);
     let adopted = |change: fn(&mut Applier)| apply_with_precuts(Node::new(), &bytes, bytes.len(), change);

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::Inbound;
 use super::file::BlockFile;
+use super::{Inbound, lots};
 use crate::base::cgroup;
 use crate::base::swarm::threshold;
+use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::control::ControlExecutor;
 use crate::control::replication::frames::Damage;
@@ -247,7 +248,8 @@ impl ReplicaSide {
     fn deal_frames(&mut self, io: &mut ShardIo) {
         let is_behind = self.framed.inbound.as_ref().is_some_and(Inbound::may_deal)
             && self.applier.has_underfed_shards()
-            && self.unread_bytes(io) >= threshold!(MIN_UNREAD_BYTES);
+            && self.unread_bytes(io) >= threshold!(MIN_UNREAD_BYTES)
+            && lots::fit_into(Headroom::now());
         while is_behind && let Some(job) = self.framed.inbound.as_mut().and_then(Inbound::deal) {
             self.framed.dealt_slot = (self.framed.dealt_slot + DEALING_STRIDE) % SLOTS;
             let cutter = self.applier.precutter(&self.stream);

@@ -3,11 +3,14 @@
 //! A *lot* is about one receive of frames. Its shard verifies and decompresses them, cuts their commands into stretches
 //! (`apply/precut.rs`), and copies them for the backlog. The control executor then only keeps the order.
 //!
+//! A shard cannot decode a lot that needs the preceding stream as its dictionary. But one thread of the primary has
+//! compressed such frames, so they arrive at a rate that suits one thread.
+//!
 //! Invariants
 //! - Lots are passed on in stream order, before any later frame. Until then they count towards no offset.
 //! - The ordinary reader gets a lot that its shard cannot decode, so damage has the same effect in both cases.
-//! - It also gets one that its shard has not begun, unless more input is certain. So a slow shard delays no lot.
-//! - No receive follows a lot unless more input is certain. So the end of the connection cannot overtake it.
+//! - Once dealing stops, the control executor takes back the lots that no shard has begun. So a slow shard delays no lot.
+//! - Lots are dealt only while the socket has unread bytes. So the end of the connection cannot overtake them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +19,7 @@ use std::sync::{Arc, Weak};
 
 use super::Inbound;
 use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit::Headroom;
 use crate::control::replication::frames::{Reader, Unverified};
 use crate::control::replication::replica::apply::{Precutter, Section};
 
@@ -23,10 +27,17 @@ use crate::control::replication::replica::apply::{Precutter, Section};
 const MIN_LOT_BYTES: usize = 32 << 10;
 /// A lot takes no further frame once it has this much of the stream. That bounds its shard's work.
 const MAX_LOT_BYTES: usize = 384 << 10;
-/// Preparing a lot takes about four times as long as receiving it. The others cover the wait for their shards.
-const MAX_LOTS: usize = 16;
+/// About four shards must prepare lots to match the rate of receiving. Further lots may wait for busy shards.
+const MAX_LOTS: usize = 8;
+/// About the most memory of all lots: their frames, their text, its copy and its stretches.
+const ALL_LOTS_BYTES: usize = 4 * MAX_LOTS * MAX_LOT_BYTES;
 /// This much of the stream is not dealt after a lot that the shard has mostly left uncut, as with large values.
 const DEALING_PAUSE_BYTES: usize = 16 << 20;
+
+/// Returns whether lots would leave half of the headroom free.
+pub(super) fn fit_into(headroom: Headroom) -> bool {
+    headroom.used_bytes + ALL_LOTS_BYTES <= headroom.half()
+}
 
 struct Lot {
     frames: Unverified,
@@ -195,6 +206,16 @@ mod tests {
         assert_eq!((jobs.len(), inbound.has_room(false)), (MAX_LOTS, false));
         assert!(read_all(&mut inbound, &mut stream).is_ok() && stream == plain && inbound.has_room(false));
         assert!(!jobs.into_iter().any(runner()));
+    }
+
+    #[test]
+    fn a_small_or_used_headroom_has_no_room_for_lots() {
+        let fits = |(mib, used_mib): (usize, usize)| {
+            let mut headroom = Headroom::default();
+            (headroom.bytes, headroom.used_bytes) = (mib << 20, used_mib << 20);
+            fit_into(headroom)
+        };
+        assert_eq!([(16, 0), (64, 0), (64, 24)].map(fits), [false, true, false]);
     }
 
     #[test]
