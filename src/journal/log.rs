@@ -29,11 +29,15 @@ pub struct LogBatch {
     pub runs: Vec<Run>,
     /// The number of clients that the shard answered in the batch's tick, as a measure of its load.
     pub clients: usize,
-    /// Compressed copies of parts of `bytes`, in order.
-    pub(crate) packed: Vec<Packed>,
-    /// Whether [`LogBatch::fit_for_backlog`] has prepared the batch.
-    pub(crate) is_fitted: bool,
+    /// Set by [`LogBatch::prepare`]. It is boxed because each part of a bundle contains two batches.
+    pub(crate) prepared: Option<Box<Prepared>>,
     pub(crate) transit: Transit,
+}
+
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    /// Compressed copies of parts of the batch, in order.
+    pub packed: Vec<Packed>,
 }
 
 /// The owner of a clone must count its bytes as in transit.
@@ -42,7 +46,7 @@ impl Clone for LogBatch {
         LogBatch {
             bytes: self.bytes.clone(),
             runs: self.runs.clone(),
-            packed: Vec::new(),
+            prepared: None,
             transit: Transit::default(),
             ..*self
         }
@@ -105,20 +109,23 @@ impl LogBatch {
         }
     }
 
-    /// Lets the backlog adopt the batch instead of copying it, if it is large enough for a block.
-    pub(crate) fn fit_for_backlog(&mut self) {
-        self.is_fitted = self.bytes.len() >= MIN_BLOCK_BYTES && self.runs.len() == 1;
-        if self.is_fitted && wastes_capacity(&self.bytes) {
+    /// Does the work per byte for a control executor that is behind, so that it need not copy or compress the batch.
+    #[cold]
+    pub(crate) fn prepare(&mut self, compresses: bool) {
+        let is_block = self.bytes.len() >= MIN_BLOCK_BYTES && self.runs.len() == 1;
+        if is_block && wastes_capacity(&self.bytes) {
             self.bytes.shrink_to_fit();
             self.count();
         }
+        let packed = if compresses { self.pack() } else { Vec::new() };
+        self.prepared = (is_block || !packed.is_empty()).then(|| Box::new(Prepared { packed }));
     }
 
     /// Removes all commands.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.runs.clear();
-        debug_assert!(self.packed.is_empty(), "only a finished batch is packed");
+        debug_assert!(self.prepared.is_none(), "only a finished batch is prepared");
     }
 
     /// Iterates over the groups of consecutive commands in the same database. Yields each group's database and bytes.

@@ -32,20 +32,20 @@ pub(crate) fn saves_enough(plain_len: usize, packed_len: usize) -> bool {
 
 impl LogBatch {
     /// Compresses the long runs of the batch, up to the first piece that saves too little.
-    #[cold]
-    pub(crate) fn pack(&mut self) {
+    pub(crate) fn pack(&self) -> Vec<Packed> {
         let mut start = 0;
         let runs = self.runs.iter().map(|run| std::mem::replace(&mut start, run.end)..run.end);
         let pieces = runs.filter(|run| run.len() >= threshold!(MIN_PACKED_BYTES)).flat_map(|run| {
             let len = run.len().div_ceil(run.len().div_ceil(MAX_PACKED_BYTES));
             run.clone().step_by(len).map(move |from| from..run.end.min(from + len))
         });
-        self.packed.extend(pieces.take(MAX_PIECES).map_while(|piece| {
+        let packed = pieces.take(MAX_PIECES).map_while(|piece| {
             rare_path!("a shard compresses its batch");
             let (payload, _transit) =
                 transit::counted(|| lz4_flex::block::compress(&self.bytes[piece.clone()]).into_boxed_slice());
             let span = piece.start as u64..piece.end as u64;
             saves_enough(piece.len(), payload.len()).then_some(Packed { span, payload, _transit })
-        }));
+        });
+        packed.collect()
     }
 }

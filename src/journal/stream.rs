@@ -151,10 +151,11 @@ impl Stream {
         if self.backlog.is_none() || batch.is_empty() {
             return;
         }
-        let is_moved = batch.is_fitted || batch.runs.len() == 1 && batch.bytes.len() >= threshold!(LARGE_BATCH_BYTES);
+        let is_moved =
+            batch.runs.len() == 1 && (batch.prepared.is_some() || batch.bytes.len() >= threshold!(LARGE_BATCH_BYTES));
         let is_borrowed = batch.bytes.len() > threshold!(MAX_COPY_BYTES);
         let borrowed = is_borrowed.then(|| transit::share_counted(take(&mut batch.bytes), take(&mut batch.transit)));
-        let (mut packed, mut from) = (batch.packed.into_iter().peekable(), 0);
+        let (mut packed, mut from) = (batch.prepared.into_iter().flat_map(|done| done.packed).peekable(), 0);
         for run in &batch.runs {
             self.select(run.db);
             let base = self.offset() - from as u64;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::clients::memory::ClientTotals;
 use super::data::eviction::{Level, Report};
-use super::mesh::slow_shards::BusySince;
+use super::mesh::slow_shards::{BusySince, NoneSlowAt};
 use super::push::pubsub;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
@@ -51,6 +51,7 @@ pub(crate) struct Shared {
     pub sequencer: Sequencer,
     /// Orders the bundles of sequenced commands that are not logged.
     pub(super) tickets: Tickets,
+    pub(super) none_slow_at: NoneSlowAt,
     pub(super) blocked_moves: BlockedMoves,
 }
 
@@ -279,6 +280,7 @@ impl Shared {
             counters: Counters::default(),
             sequencer: Sequencer::default(),
             tickets: Tickets::default(),
+            none_slow_at: NoneSlowAt::default(),
             blocked_moves: BlockedMoves::default(),
         }
     }

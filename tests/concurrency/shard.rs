@@ -111,9 +111,7 @@ impl Owner {
             let limit = Place::next(&self.shared.sequencer, &self.shared.tickets);
             while let Some((offer, _)) = self.incoming.begin_next(limit) {
                 self.incoming.end(&offer);
-                let Offer::Bundle(bundle) = Rc::unwrap_or_clone(offer) else {
-                    unreachable!("the models offer only bundles")
-                };
+                let Offer::Bundle(bundle) = offer else { unreachable!("the models offer only bundles") };
                 self.ran.push(bundle);
             }
         }

@@ -196,10 +196,7 @@ impl Shard {
         counters.journal_bytes += batch.bytes.len() as u64;
         let sequencer = &self.env.shared.sequencer;
         if sequencer.unmerged_bytes() >= batch.bytes.len() + threshold!(PACKING_LAG_BYTES) {
-            batch.fit_for_backlog();
-            if sequencer.wants_packed() {
-                batch.pack();
-            }
+            batch.prepare(sequencer.wants_packed());
         }
         if sequencer.is_merge_due() {
             io.post(CONTROL, Message::Log(batch));

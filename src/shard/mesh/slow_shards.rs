@@ -25,6 +25,11 @@ pub(in crate::shard) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 #[repr(align(128))]
 pub(in crate::shard) struct BusySince(AtomicU64);
 
+/// The last millisecond in which a shard has looked at all others and found none slow. No further shard looks in it.
+#[derive(Default)]
+#[repr(align(128))]
+pub(in crate::shard) struct NoneSlowAt(AtomicU64);
+
 #[derive(Default)]
 pub(crate) struct SlowShards {
     checked_ms: u64,
@@ -53,6 +58,9 @@ impl Env {
     fn find_slow_shards(&mut self, metrics: &Metrics) -> bool {
         self.slow.checked_ms = self.now.steady_ms;
         self.slow.found.clear();
+        if self.shared.none_slow_at.0.load(Relaxed) == self.now.steady_ms {
+            return false;
+        }
         for &shard in self.live.iter() {
             if let began_ticks @ 1.. = self.shared.of(shard).busy_since.0.load(Relaxed)
                 && let age_us = metrics.nanoseconds_since(began_ticks) / 1000
@@ -62,6 +70,9 @@ impl Env {
                 let began_ms = self.now.steady_ms.saturating_sub(age_us / 1000);
                 self.slow.found.push(SlowCommand { shard, began_ticks, began_ms });
             }
+        }
+        if !self.had_slow_shards() {
+            self.shared.none_slow_at.0.store(self.now.steady_ms, Relaxed);
         }
         self.had_slow_shards()
     }

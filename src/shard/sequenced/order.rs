@@ -10,7 +10,6 @@
 //! - A sender that has offered a bundle places or withdraws it in the same call, and then notifies the owners.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
@@ -177,8 +176,7 @@ impl Inbox {
 
 /// A bundle that has not run on this shard yet.
 struct Pending {
-    /// This shard has its own count, because the offer's is on a cache line that all owners use.
-    offer: Rc<Offer>,
+    offer: Offer,
     /// The bundle's position in the order of arrival on this shard.
     arrival: u64,
     prelude: LogBatch,
@@ -215,7 +213,7 @@ impl Incoming {
 
     fn receive(&mut self) {
         while let Some(offer) = self.inbox.bundles.pop() {
-            self.offered.push(Pending { offer: Rc::new(offer), arrival: self.arrivals, prelude: LogBatch::default() });
+            self.offered.push(Pending { offer, arrival: self.arrivals, prelude: LogBatch::default() });
             self.arrivals += 1;
         }
         self.offered.retain(|pending| !pending.offer.placement().is_withdrawn());
@@ -242,15 +240,16 @@ impl Incoming {
     }
 
     /// Returns the next bundle whose place is below `limit`, with its prelude. Call [`Incoming::end`] after running it.
-    pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Rc<Offer>, LogBatch)> {
+    pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Offer, LogBatch)> {
         let (_, next) = self.in_order().find(|(place, _)| *place < limit)?;
         let (offer, prelude) = (next.offer.clone(), std::mem::take(&mut next.prelude));
         self.is_running_unlocked = !offer.has_locks();
         Some((offer, prelude))
     }
 
-    pub(super) fn end(&mut self, offer: &Rc<Offer>) {
-        if let Some(at) = self.placed.iter().position(|(_, own)| Rc::ptr_eq(&own.offer, offer)) {
+    pub(super) fn end(&mut self, offer: &Offer) {
+        if let Some(at) = self.placed.iter().position(|(_, own)| std::ptr::eq(own.offer.placement(), offer.placement()))
+        {
             self.placed.remove(at);
         }
         self.is_running_unlocked = false;

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::mem::{replace, take};
-use std::rc::Rc;
 
 use super::Bundle;
 use super::bundle::{Cut, FragmentResult, Output, Part, UnitKind};
@@ -38,12 +37,12 @@ impl Shard {
         if !self.transactions.locks.incoming.is_empty() {
             let limit = Place::next(&self.env.shared.sequencer, &self.env.shared.tickets);
             while let Some((offer, prelude)) = self.transactions.locks.incoming.begin_next(limit) {
-                match &*offer {
+                match &offer {
                     Offer::Bundle(bundle) => self.run_part(io, bundle, prelude),
                     Offer::Wave(wave) => self.run_wave(io, wave),
                 }
                 self.transactions.locks.incoming.end(&offer);
-                self.sequenced.finished.push(Rc::unwrap_or_clone(offer));
+                self.sequenced.finished.push(offer);
             }
         }
         // A request may also have waited for a bundle that was withdrawn.

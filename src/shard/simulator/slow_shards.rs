@@ -32,3 +32,15 @@ fn other_clients_pass_a_slow_shard() {
         assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
     }
 }
+
+#[test]
+fn one_shard_per_millisecond_looks_for_slow_ones_until_it_finds_one() {
+    let mut world = World::new(3);
+    let finds = |world: &World, id| world.with(id, |shard, _| shard.env.check_slow_shards(&shard.metrics));
+    clock::simulated::set_step(SLOW_COMMAND_US as u64 * 1000);
+    assert!(!finds(&world, 0));
+    world.with(2, |shard, _| shard.env.set_busy_since(clock::ticks()));
+    assert!(!finds(&world, 1));
+    world.now_ms += 1;
+    assert!(finds(&world, 0) && finds(&world, 1));
+}

@@ -250,7 +250,7 @@ fn pieces_that_shards_have_compressed_join_the_stream_of_every_replica() {
                 batch.append(rng.below(2), &if rng.below(5) == 0 { noise(seed, bytes.len()) } else { bytes });
             }
             if rng.below(3) > 0 {
-                batch.pack();
+                batch.prepare(true);
             }
             stream.push(batch);
             encoder.add_packed(stream.take_packed());
@@ -281,9 +281,9 @@ fn a_stuck_replica_keeps_no_old_pieces_and_asks_for_no_new_ones() {
     batch.append(0, &vec![7; 3 << 20]);
     backlog.append(&batch.bytes);
     let before = memory::thread_transit_bytes();
-    batch.pack();
-    assert_eq!(batch.packed.last().unwrap().span.end, 2 << 20);
-    encoder.add_packed(batch.packed.drain(..));
+    let packed = batch.pack();
+    assert_eq!(packed.last().unwrap().span.end, 2 << 20);
+    encoder.add_packed(packed.into_iter());
     assert!(!encoder.wants_packed(backlog.end()));
     let sent = encoder.write_stream(&backlog, 0, &(0..backlog.end()), true, &mut Out::default());
     for (end, is_near) in [(backlog.end(), true), (backlog.end() + BACKPRESSURE_BYTES as u64, false)] {
