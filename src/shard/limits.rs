@@ -72,6 +72,8 @@ pub(crate) const BUNDLE_OFFERS: usize = 3;
 /// Maximum bundles kept for reuse, and the size beyond which a buffer of theirs is freed.
 pub(crate) const SPARE_BUNDLES: usize = 16;
 pub(crate) const REUSED_BUNDLE_BYTES: usize = 256 * 1024;
+/// Housekeeping frees the last spare bundle only once in this many rounds.
+pub(crate) const TRIMS_PER_LAST_BUNDLE: u8 = 10;
 
 /// A shard that has run no command for this many polling intervals waits to be woken again.
 pub(crate) const IDLE_POLLS: u64 = 3;

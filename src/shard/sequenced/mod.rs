@@ -50,7 +50,7 @@ pub(crate) use stretch::{Step, StepKind, Stretch};
 use wave::WaveOffer;
 pub(crate) use wave::{FailedCommand, KeyFinder, Wave};
 
-use super::limits::{OUTBOX_BATCHES, SPARE_BUNDLES};
+use super::limits::{OUTBOX_BATCHES, SPARE_BUNDLES, TRIMS_PER_LAST_BUNDLE};
 use super::{Env, ShardIo};
 use crate::resp::Out;
 use crate::transaction::summary::LockSummary;
@@ -77,6 +77,7 @@ pub(super) struct Sequenced {
     /// Whether a wave has sent output for subscribers or monitors, and their shards may be slow to take it.
     has_pushed: bool,
     spare: Vec<Bundle>,
+    trims: u8,
     joiner: replies::Joiner,
     deferred: deferred::DeferredReads,
     /// Simulates a key that another thread locks just as a bundle is offered.
@@ -109,11 +110,17 @@ impl Sequenced {
         self.forecast.bytes_in_flight()
     }
 
-    /// Frees the buffers that are left over from a burst.
-    pub(super) fn trim(&mut self) {
-        self.spare.truncate(self.spare.len() / 2);
+    /// Frees the buffers that are left over from a burst. One bundle and the joiner last longer unless memory is short,
+    /// because they have allocations for every shard.
+    pub(super) fn trim(&mut self, is_memory_short: bool) {
+        self.trims = (self.trims + 1) % TRIMS_PER_LAST_BUNDLE;
+        let keeps_one = self.trims > 0 && !is_memory_short;
+        self.spare.truncate((self.spare.len() / 2).max(keeps_one.into()));
         self.spare.shrink_to_fit();
-        (self.draft, self.joiner) = Default::default();
+        self.draft = Default::default();
+        if !keeps_one {
+            self.joiner = Default::default();
+        }
         self.deferred.trim();
     }
 
@@ -135,6 +142,23 @@ impl Sequenced {
     fn recycle(&mut self, bundle: Bundle) {
         if self.spare.len() < SPARE_BUNDLES {
             self.spare.extend(bundle.recycle());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_spare_bundle_stays_for_a_while_unless_memory_is_short() {
+        for (is_memory_short, trims) in [(false, TRIMS_PER_LAST_BUNDLE), (true, 3)] {
+            let mut sequenced = Sequenced::default();
+            (0..4).for_each(|_| sequenced.recycle(Bundle::default()));
+            for left in (0..trims).rev() {
+                sequenced.trim(is_memory_short);
+                assert_eq!(sequenced.spare.is_empty(), left == 0);
+            }
         }
     }
 }
