@@ -129,12 +129,13 @@ impl Resolver {
                 let _ = sender.send((asked, found));
                 signal.raise();
             };
+            // The time is taken first, so that the lookup is overdue when its thread signals that.
+            self.in_flight.push((name.clone(), Instant::now()));
             if let Err(error) = spawn_helper("resolver", ask) {
                 // Cannot fail, because `self` owns the receiver.
-                let _ = self.sender.send((name.clone(), Err(error)));
+                let _ = self.sender.send((name, Err(error)));
                 self.signal.raise();
             }
-            self.in_flight.push((name, Instant::now()));
         }
     }
 }

@@ -16,7 +16,16 @@ const LIBRARY: &str = r#"
 #include <netdb.h>
 #include <string.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <unistd.h>
+// A new thread runs before its creator continues, as on a busy host.
+int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*run)(void *), void *argument) {
+    char name[16] = {0};
+    int result = ((__typeof__(&pthread_create))dlsym(RTLD_NEXT, "pthread_create"))(thread, attributes, run, argument);
+    pthread_getname_np(pthread_self(), name, sizeof name);
+    if (!strstr(name, "resolver")) usleep(5000);
+    return result;
+}
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
     for (;; usleep(20000)) {
         char answer[64] = {0};
