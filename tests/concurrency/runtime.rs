@@ -59,7 +59,7 @@ fn spawn_sender(mut sender: Mailboxes, post: Post) -> JoinHandle<(Wakeups, Mailb
 
 fn take_all(receiver: &mut Mailboxes) -> Vec<u8> {
     receiver.adopt_queues();
-    std::iter::from_fn(|| (0..receiver.shards()).find_map(|from| receiver.take(from))).collect()
+    std::iter::from_fn(|| receiver.senders().find_map(|from| receiver.take(from))).collect()
 }
 
 fn a_message_arrives_while_the_receiver_parks(post: Post, park: fn(&Mailboxes) -> bool) -> Verdict {
@@ -67,9 +67,14 @@ fn a_message_arrives_while_the_receiver_parks(post: Post, park: fn(&Mailboxes) -
     send(&mut sender, post, 0);
     take_all(&mut receiver);
     let sender = spawn_sender(sender, post);
-    let sleeps = park(&receiver);
+    // At the second sleep the sender is no longer a recent one.
+    let sleeps = park(&receiver) && {
+        receiver.unpark();
+        park(&receiver)
+    };
     let (wakeups, _) = sender.join().expect("the thread ends");
-    ensure(!sleeps || wakeups.len() == 1, "the receiver sleeps with a message waiting")
+    ensure(!sleeps || wakeups.len() == 1, "the receiver sleeps with a message waiting")?;
+    ensure(take_all(&mut receiver) == [1], "the receiver does not look at the sender's mailbox")
 }
 
 fn two_new_queues_arrive_while_the_receiver_parks() -> Verdict {
@@ -124,8 +129,11 @@ const MODELS: &[Model] = &[
 
 const RING: &str = "The fence and the swap of `parked` order the descriptor. The ring itself is the kernel's memory.";
 
-const EXCEPTIONS: &[Exception] =
-    &[("publish_ring/.ring_fd.store", Relaxed, RING), ("flush/sleeper.ring_fd.load", Relaxed, RING)];
+const EXCEPTIONS: &[Exception] = &[
+    ("flush/sleeper.senders.load", Relaxed, "It matters only if another sender has the same bit."),
+    ("publish_ring/.ring_fd.store", Relaxed, RING),
+    ("flush/sleeper.ring_fd.load", Relaxed, RING),
+];
 
 #[test]
 fn no_message_and_no_wakeup_is_lost() {

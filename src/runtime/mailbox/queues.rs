@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use crate::base::sync::{
-    AtomicBool, AtomicI32, AtomicU8, Consumer, Mutex, MutexGuard, Producer, PushError, RingBuffer, fence,
+    AtomicBool, AtomicI32, AtomicU8, AtomicU64, Consumer, Mutex, MutexGuard, Producer, PushError, RingBuffer, fence,
 };
 use crate::base::transit::Transit;
 use crate::runtime::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
@@ -20,6 +20,8 @@ use crate::runtime::{CONTROL, ExecutorId};
 struct WakeupState<M> {
     /// [`AWAKE`], [`NAPPING`] or [`ASLEEP`].
     parked: AtomicU8,
+    /// The [`bit_of`] each executor that has sent a message since the last sleep.
+    senders: AtomicU64,
     /// The descriptor of the executor's io_uring ring, to which wake-ups are posted, or [`NO_RING`].
     ring_fd: AtomicI32,
     /// The eventfd that wakes the executor if it has no io_uring ring, or if the kernel cannot post to its ring.
@@ -50,6 +52,7 @@ impl<M> WakeupState<M> {
     fn new() -> io::Result<WakeupState<M>> {
         Ok(WakeupState {
             parked: AtomicU8::new(AWAKE),
+            senders: AtomicU64::new(0),
             ring_fd: AtomicI32::new(NO_RING),
             signal: Signal::new()?,
             new_queues: Mutex::new(Some(Vec::new())),
@@ -193,6 +196,26 @@ pub(in crate::runtime) struct Mailboxes<M> {
 fn position(id: ExecutorId) -> usize {
     const _: () = assert!(CONTROL == usize::MAX);
     id.wrapping_add(1)
+}
+
+/// Returns an executor's bit in a set of senders. Executors share the bits if there are more than 64.
+#[inline]
+fn bit_of(id: ExecutorId) -> u64 {
+    1 << (position(id) % u64::BITS as usize)
+}
+
+/// Iterates over the executors in a set of senders, in the order of their positions below `count`.
+#[inline]
+fn executors_in(senders: u64, count: usize) -> impl Iterator<Item = ExecutorId> {
+    let (mut base, mut left) = (0, senders);
+    std::iter::from_fn(move || {
+        if left == 0 {
+            (base, left) = (base + u64::BITS as usize, senders);
+        }
+        let position = base + left.trailing_zeros() as usize;
+        left &= left.checked_sub(1)?;
+        (position < count).then_some(position.wrapping_sub(1))
+    })
 }
 
 /// The wake-up state of all executors that exchange messages, indexed by [`position`].
@@ -346,6 +369,9 @@ impl<M> Mailboxes<M> {
             if moved || is_full {
                 let sleeper = &link.sleeper;
                 fence(Ordering::SeqCst);
+                if sleeper.senders.load(Ordering::Acquire) & bit_of(self.id) == 0 {
+                    sleeper.senders.fetch_or(bit_of(self.id), Ordering::AcqRel);
+                }
                 // The first sender to see `parked` set clears it, so a sleeping executor gets only one wake-up.
                 let parked = sleeper.parked.load(Ordering::Relaxed);
                 let must_wake = parked == ASLEEP || parked == NAPPING && is_urgent;
@@ -387,7 +413,14 @@ impl<M> Mailboxes<M> {
         let Some(queues) = &mut *queues else { return };
         for NewQueue { sender, consumer, .. } in queues.extract_if(.., |queue| position(queue.sender) < known) {
             self.links[position(sender)].adopt(consumer);
+            own.senders.fetch_or(bit_of(sender), Ordering::Relaxed);
         }
+    }
+
+    /// Iterates over the executors whose mailboxes may have messages, with the control executor first.
+    #[inline]
+    pub(in crate::runtime) fn senders(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
+        executors_in(self.own_wakeup_state().senders.load(Ordering::Relaxed), self.links.len())
     }
 
     /// Returns the number of messages waiting from `from`.
@@ -416,9 +449,13 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns whether any message is waiting for this executor.
+    #[cfg(test)]
     pub(in crate::runtime) fn waiting(&self) -> bool {
-        // `leftover_messages` needs no check: whenever it holds a message, the current queue holds one too.
-        self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
+        self.has_messages_from(self.senders())
+    }
+
+    fn has_messages_from(&self, mut senders: impl Iterator<Item = ExecutorId>) -> bool {
+        self.has_new_queues() || senders.any(|from| self.waiting_from(from) > 0)
     }
 
     /// Sets the `parked` flag before a sleep, so that senders wake this executor. Returns false if a message has
@@ -436,9 +473,12 @@ impl<M> Mailboxes<M> {
 
     #[inline]
     fn park_as(&self, state: u8) -> bool {
-        self.own_wakeup_state().parked.store(state, Ordering::Relaxed);
+        let own = self.own_wakeup_state();
+        own.parked.store(state, Ordering::Relaxed);
+        let senders = own.senders.swap(0, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        if self.waiting() {
+        if self.has_messages_from(executors_in(senders, self.links.len())) {
+            own.senders.fetch_or(senders, Ordering::Relaxed);
             self.unpark();
             return false;
         }

@@ -126,6 +126,16 @@ impl<T: Word> Atomic<T> {
 
 impl AtomicU64 {
     #[track_caller]
+    pub(crate) fn fetch_or(&self, bits: u64, order: Ordering) -> u64 {
+        self.access().fetch_or(bits, effective(order, AcqRel))
+    }
+
+    #[track_caller]
+    pub(crate) fn compare_exchange(&self, old: u64, new: u64, set: Ordering, fetch: Ordering) -> Result<u64, u64> {
+        self.access().compare_exchange(old, new, effective(set, AcqRel), fetch)
+    }
+
+    #[track_caller]
     pub(crate) fn fetch_update(
         &self,
         set: Ordering,
