@@ -7,5 +7,4 @@ pub(crate) use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, A
 pub(crate) use std::sync::{Mutex, MutexGuard, OnceLock};
 pub(crate) use std::thread::yield_now;
 
-pub(crate) use crossbeam_queue::SegQueue;
 pub(crate) use rtrb::{Consumer, Producer, PushError, RingBuffer};

@@ -287,7 +287,13 @@ impl Shared {
 
     #[inline]
     pub(super) fn of(&self, shard: usize) -> &PerShard {
-        self.shards.per_shard[shard].get_or_init(|| Box::new(PerShard { node_id: random_hex(), ..PerShard::default() }))
+        self.shards.per_shard[shard].get_or_init(|| {
+            Box::new(PerShard {
+                node_id: random_hex(),
+                bundles: Arc::new(sequenced::Inbox::new(shard)),
+                ..PerShard::default()
+            })
+        })
     }
 
     /// Returns the number of changes to the data since start-up. May be slightly stale.

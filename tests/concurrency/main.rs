@@ -6,7 +6,7 @@
 //!
 //! | models | production files |
 //! |---|---|
-//! | `shard.rs`, `transaction.rs`, `journal.rs` | `sequenced/order.rs`, `transaction/summary.rs`, `journal/sequencer.rs` |
+//! | `shard.rs`, `transaction.rs`, `journal.rs` | `sequenced/order.rs`, `sequenced/inbox.rs`, `transaction/summary.rs`, `journal/sequencer.rs` |
 //! | `runtime.rs` | `runtime/mailbox/queues.rs` |
 //! | `slab.rs` | `base/slab/remote.rs` |
 //!

@@ -3,6 +3,9 @@
 //! The models have one owner. Several owners agree if each runs its bundles in order of place.
 
 #[expect(dead_code, reason = "the library uses more")]
+#[path = "../../src/shard/sequenced/inbox.rs"]
+mod inbox;
+#[expect(dead_code, reason = "the library uses more")]
 #[path = "../../src/shard/sequenced/order.rs"]
 mod order;
 
@@ -23,8 +26,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 
+use inbox::{Inbox, Link};
 use loom::thread::{self, JoinHandle};
-use order::{Inbox, Incoming, Offer, Place, Placement, Tickets};
+use order::{Incoming, Offer, Place, Placement, Tickets};
 
 use crate::base::sync::AtomicBool;
 use crate::journal::log::Sequencer;
@@ -46,7 +50,9 @@ struct Bundle {
 }
 
 #[derive(Default)]
-struct Part;
+struct Part {
+    link: Link,
+}
 
 impl Part {
     fn is_free(&self, summary: &LockSummary) -> bool {
@@ -58,11 +64,16 @@ impl Part {
 struct WaveOffer {
     placement: Placement,
     transaction: Option<usize>,
+    part: Part,
 }
 
 impl WaveOffer {
+    fn link(&self, _owner: usize) -> &Link {
+        &self.part.link
+    }
+
     fn is_free(&self, _owner: usize, summary: &LockSummary) -> bool {
-        Part.is_free(summary)
+        self.part.is_free(summary)
     }
 }
 
@@ -78,7 +89,7 @@ impl Shared {
     /// Follows `Sequenced::offer` up to the notification. Returns `None` if the bundle is withdrawn.
     fn offer(&self, is_logged: bool) -> Option<Arc<Bundle>> {
         let bundle = Arc::new(Bundle { is_logged, ..Bundle::default() });
-        Inbox::offer([&*self.inbox].into_iter(), &bundle);
+        Inbox::offer([&*self.inbox].into_iter(), Offer::Bundle(bundle.clone()));
         if !bundle.parts[0].is_free(&self.summary) || self.summary.refuses(Refusal::MultiShardWrites) {
             bundle.placement.withdraw();
             return None;
@@ -201,7 +212,8 @@ const REFUSAL: &str = "The flag publishes no data, and under any ordering a send
 
 const EXCEPTIONS: &[Exception] = &[
     ("needs_notification/self.is_notified.swap", AcqRel, ONE_FLAG),
-    ("on_notification/self.inbox.is_notified.swap", AcqRel, ONE_FLAG),
+    ("on_notification/self.is_notified.swap", AcqRel, ONE_FLAG),
+    ("take/self.latest.swap", AcqRel, "An update reads the latest offer under any ordering."),
     ("withdraw/self.state.store", Relaxed, WITHDRAWAL),
     ("is_withdrawn/self.state.load", Relaxed, WITHDRAWAL),
     ("refusal/self.refusal.load", Relaxed, REFUSAL),

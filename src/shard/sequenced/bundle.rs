@@ -1,7 +1,7 @@
 //! A bundle: the sequenced commands of one shard's tick, cut into one part per owner.
 //!
-//! The sender fills a bundle and then shares it. From then on only its place and each part's [`Output`] change. An
-//! output is used by the part's owner and later by the sender, so its mutex is never contended.
+//! The sender fills a bundle and then shares it. From then on only its place and each part's link and [`Output`] change.
+//! An output is used by the part's owner and later by the sender, so its mutex is never contended.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::draft::{Draft, DraftKey, mode_of};
+use super::inbox::Link;
 use super::order::Placement;
 use crate::base::memory;
 use crate::base::swarm::{rare_path, threshold};
@@ -136,12 +137,14 @@ impl Output {
 
 /// One owner's share of a bundle.
 #[derive(Default)]
-#[repr(align(64))]
+#[repr(C, align(64))]
 pub(super) struct Part {
     pub fragments: Vec<Fragment>,
     pub hashes: Vec<KeyHash>,
     /// For each key of a split command, its index among its command's arguments.
     pub arguments: Vec<u32>,
+    /// It is next to the mutex, because the owner writes to both.
+    pub link: Link,
     output: Mutex<Output>,
 }
 

@@ -33,6 +33,8 @@ mod deferred;
 mod draft;
 mod forecast;
 mod gathering;
+#[expect(unsafe_code)]
+mod inbox;
 pub(super) mod omission;
 mod order;
 mod placing;
@@ -45,7 +47,8 @@ mod wave;
 use std::sync::Arc;
 
 pub(crate) use bundle::Bundle;
-pub(super) use order::{Inbox, Incoming, Tickets};
+pub(super) use inbox::Inbox;
+pub(super) use order::{Incoming, Tickets};
 pub(crate) use stretch::{Step, StepKind, Stretch};
 use wave::WaveOffer;
 pub(crate) use wave::{FailedCommand, KeyFinder, Wave};

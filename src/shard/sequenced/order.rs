@@ -13,9 +13,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
+use super::inbox::{Inbox, Link};
 use super::omission::Rule;
 use super::{Bundle, WaveOffer};
-use crate::base::sync::{AtomicBool, AtomicU8, AtomicU64, SegQueue, fence, yield_now};
+use crate::base::sync::{AtomicU8, AtomicU64, fence, yield_now};
 use crate::journal::log::{LogBatch, Sequencer};
 use crate::runtime::ExecutorId;
 use crate::transaction::summary::LockSummary;
@@ -112,19 +113,14 @@ pub(super) enum Offer {
     Wave(Arc<WaveOffer>),
 }
 
-impl From<&Arc<Bundle>> for Offer {
-    fn from(bundle: &Arc<Bundle>) -> Offer {
-        Offer::Bundle(bundle.clone())
-    }
-}
-
-impl From<&Arc<WaveOffer>> for Offer {
-    fn from(wave: &Arc<WaveOffer>) -> Offer {
-        Offer::Wave(wave.clone())
-    }
-}
-
 impl Offer {
+    pub(super) fn link(&self, owner: ExecutorId) -> &Link {
+        match self {
+            Offer::Bundle(bundle) => &bundle.parts[owner].link,
+            Offer::Wave(wave) => wave.link(owner),
+        }
+    }
+
     fn placement(&self) -> &Placement {
         match self {
             Offer::Bundle(bundle) => &bundle.placement,
@@ -148,29 +144,6 @@ impl Offer {
             Offer::Bundle(bundle) => bundle.parts[owner].is_free(summary),
             Offer::Wave(wave) => wave.is_free(owner, summary),
         }
-    }
-}
-
-/// The bundles that have been offered to one shard. Each sender has a bounded number of them in flight.
-#[derive(Default)]
-pub(in crate::shard) struct Inbox {
-    bundles: SegQueue<Offer>,
-    /// Whether a [`Message::BundlesPending`](crate::shard::Message::BundlesPending) is on its way to the shard.
-    is_notified: AtomicBool,
-}
-
-impl Inbox {
-    /// Puts a bundle into the inboxes of its owners. The sender reads their lock summaries next.
-    #[inline]
-    pub(super) fn offer<'a>(inboxes: impl Iterator<Item = &'a Inbox>, offer: impl Into<Offer> + Copy) {
-        inboxes.for_each(|inbox| inbox.bundles.push(offer.into()));
-        // Pairs with the fence in `last_conflict`: the sender sees the mark, or the owner sees the bundle.
-        fence(SeqCst);
-    }
-
-    /// Returns whether the caller must notify the shard. One notification serves all senders until it arrives.
-    pub(super) fn needs_notification(&self) -> bool {
-        !self.is_notified.swap(true, SeqCst)
     }
 }
 
@@ -203,17 +176,20 @@ impl Incoming {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.offered.is_empty() && self.placed.is_empty() && self.inbox.bundles.is_empty()
+        self.offered.is_empty() && self.placed.is_empty() && self.inbox.is_empty()
     }
 
     /// Handles a notification. The bundles that it announces run by the end of the tick.
     pub(in crate::shard) fn on_notification(&self) {
-        self.inbox.is_notified.swap(false, SeqCst);
+        self.inbox.on_notification();
     }
 
     fn receive(&mut self) {
-        while let Some(offer) = self.inbox.bundles.pop() {
-            self.offered.push(Pending { offer, arrival: self.arrivals, prelude: LogBatch::default() });
+        let known = self.offered.len();
+        self.inbox.take(|offer| self.offered.push(Pending { offer, arrival: 0, prelude: LogBatch::default() }));
+        self.offered[known..].reverse();
+        for pending in &mut self.offered[known..] {
+            pending.arrival = self.arrivals;
             self.arrivals += 1;
         }
         self.offered.retain(|pending| !pending.offer.placement().is_withdrawn());

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
 use super::omission::Rule;
+use super::order::Offer;
 use super::{Bundle, Inbox, Sequenced};
 use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
@@ -206,7 +207,10 @@ impl Sequenced {
     ) -> Result<(), Arc<Bundle>> {
         (bundle.sender, bundle.now_ms) = (env.id, env.now.unix_ms);
         let (bundle, shared) = (Arc::new(bundle), &env.shared);
-        Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
+        Inbox::offer(
+            bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles),
+            Offer::Bundle(bundle.clone()),
+        );
         let is_free = self.are_keys_free(&bundle);
         #[cfg(test)]
         let is_free = is_free && (bundle.transaction.is_some() || !std::mem::take(&mut self.loses_next_offer));

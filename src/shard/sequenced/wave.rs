@@ -18,8 +18,9 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire};
 use std::sync::atomic::{AtomicU8, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use super::inbox::{Inbox, Link};
 use super::omission::Rule;
-use super::order::{Inbox, Placement};
+use super::order::{Offer, Placement};
 use super::stretch::{StepKind, Stretch};
 use crate::commands::Error;
 use crate::commands::lookup::{CommandId, Commands};
@@ -75,11 +76,21 @@ pub(super) struct WaveOffer {
     /// The first shard's transaction that holds the locks on all keys.
     pub transaction: Option<usize>,
     wave: Arc<Wave>,
+    /// One for each of the wave's owners.
+    links: Vec<Link>,
 }
 
 impl WaveOffer {
+    fn index_of(&self, owner: ExecutorId) -> usize {
+        self.wave.owners.partition_point(|other| other.id < owner)
+    }
+
+    pub(super) fn link(&self, owner: ExecutorId) -> &Link {
+        &self.links[self.index_of(owner)]
+    }
+
     pub(super) fn is_free(&self, owner: ExecutorId, summary: &LockSummary) -> bool {
-        self.wave.is_free(&self.wave.owners[self.wave.owners.partition_point(|other| other.id < owner)], summary)
+        self.wave.is_free(&self.wave.owners[self.index_of(owner)], summary)
     }
 }
 
@@ -130,8 +141,9 @@ impl Wave {
     }
 
     fn offer(self: &Arc<Wave>, shared: &Shared, transaction: Option<usize>) -> Arc<WaveOffer> {
-        let offer = Arc::new(WaveOffer { placement: Placement::default(), transaction, wave: self.clone() });
-        Inbox::offer(self.owners.iter().map(|owner| &*shared.of(owner.id).bundles), &offer);
+        let links = self.owners.iter().map(|_| Link::default()).collect();
+        let offer = Arc::new(WaveOffer { placement: Placement::default(), transaction, wave: self.clone(), links });
+        Inbox::offer(self.owners.iter().map(|owner| &*shared.of(owner.id).bundles), Offer::Wave(offer.clone()));
         offer
     }
 

@@ -50,7 +50,7 @@ impl<T> SegQueue<T> {
         self.values.borrow_mut().push_back(value);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.pushed.load(SeqCst) == self.popped.get()
     }
 
