@@ -179,8 +179,9 @@ impl Backlog {
                 continue;
             }
             let bytes = Bytes::copy_from_slice(&block.bytes.split_off(block.bytes.len().saturating_sub(block_bytes)));
-            let copy = Block { start: block.end(), capacity: bytes.len(), bytes };
-            copied += copy.capacity;
+            let copy = Block { start: block.end(), capacity: good_size(bytes.len()), bytes };
+            copied += copy.bytes.len();
+            self.blocks_capacity += copy.capacity;
             if block.bytes.is_empty() {
                 *block = copy;
             } else {
@@ -189,7 +190,6 @@ impl Backlog {
         }
         self.is_copying = copied > 0;
         self.borrowed_bytes -= copied;
-        self.blocks_capacity += copied;
     }
 
     /// Closes the memory block that is being filled, so that it can be shared with readers.

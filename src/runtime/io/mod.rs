@@ -181,8 +181,9 @@ impl<M> Io<M> {
 
     /// Starts accepting on `listener`. Its connections are reported with `token`.
     pub fn listen(&mut self, token: u32, listener: OwnedFd) {
-        if SockRef::from(&listener).set_nonblocking(true).is_ok() {
-            self.open.shared_listeners.lock().push((token, listener.as_raw_fd()));
+        match SockRef::from(&listener).set_nonblocking(true) {
+            Ok(()) => self.open.shared_listeners.lock().push((token, listener.as_raw_fd())),
+            Err(error) => tracing::warn!("A listener cannot be made non-blocking: {error}"),
         }
         let place = self.open.listeners.insert(Listener { token, fd: Some(listener) });
         ask!(&mut self.kernel, driver => driver.listen(&mut self.open, place));

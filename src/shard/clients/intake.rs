@@ -98,7 +98,7 @@ impl Shard {
             io.wake_within(INPUT_POLL);
         }
         if self.client_memory.is_tight() {
-            self.trim_spare_buffers(true);
+            self.trim_spare_buffers();
             if self.client_memory.intake.limited_until_ms.replace(now_ms + LINGER_MS).is_none() {
                 for connection in self.clients.iter_mut() {
                     connection.free_idle_buffers();

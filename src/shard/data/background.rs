@@ -166,10 +166,10 @@ async fn free(core: Rc<Core<Shard>>) {
 
 impl Shard {
     /// Frees half of the buffers that are left over from a burst. Steady traffic replaces them at little cost.
-    pub(in crate::shard) fn trim_spare_buffers(&mut self, is_memory_short: bool) {
+    pub(in crate::shard) fn trim_spare_buffers(&mut self) {
         self.clients.trim_spare_buffers();
         self.batches.trim_spare_batches();
-        self.sequenced.trim(is_memory_short);
+        self.sequenced.trim(self.client_memory.is_tight());
     }
 
     fn housekeep(&mut self, io: &mut ShardIo) {
@@ -179,7 +179,7 @@ impl Shard {
         self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);
         self.env.shared.pulse(self.env.id);
         memory::peak_bytes();
-        self.trim_spare_buffers(self.client_memory.is_tight());
+        self.trim_spare_buffers();
         if !self.data.snapshots.is_running() {
             crate::rdb::string::free_compressor();
         }

@@ -51,7 +51,7 @@ pub(crate) struct Precutter {
 }
 
 impl Precutter {
-    /// Divides all of `text` into sections.
+    /// Divides all of `whole` into sections.
     pub(crate) fn cut(mut self, whole: Bytes) -> Vec<Section> {
         let (mut text, mut sections, mut guess, mut failures, mut gaps) = (whole.clone(), Vec::new(), 0, 0, 0);
         while guess < text.len() && failures < MAX_FAILED_GUESSES {
