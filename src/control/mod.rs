@@ -93,9 +93,10 @@ pub(crate) struct Opened {
 pub(crate) struct ControlExecutor {
     env: Env,
     collector: Collector,
-    /// The requests of this tick for INFO or ROLE. They are answered after all mailboxes have been read, so that the
-    /// offset includes the batches that other shards have sent during a nap.
+    /// The requests of this tick and of the previous one for INFO or ROLE. They wait for a whole pass over the
+    /// mailboxes, so that the offset includes every batch that was sent before them.
     status_requests: Vec<Answer<Status>>,
+    due_status_requests: Vec<Answer<Status>>,
     barriers: Barriers,
     roles: Roles,
     primary: PrimarySide,
@@ -140,6 +141,7 @@ impl ControlExecutor {
             env: Env { shared, config, commands },
             collector: Collector::new(Instant::now()),
             status_requests: Vec::new(),
+            due_status_requests: Vec::new(),
             barriers: Barriers::default(),
             roles: Roles::default(),
             primary,
@@ -351,14 +353,17 @@ impl Service for ControlExecutor {
         }
         self.pump_frames(io);
         let now = Instant::now();
-        if !self.status_requests.is_empty() || self.collector.releases(self.demand(), now) {
+        if !self.due_status_requests.is_empty() || self.collector.releases(self.demand(), now) {
             self.merge_batches(io);
         }
         if now + self.timer_slack() >= self.timer_due {
             self.timer_due = now + TIMER_INTERVAL;
             self.on_timer(io);
         }
-        for answer in mem::take(&mut self.status_requests) {
+        if !self.status_requests.is_empty() {
+            io.tick_again();
+        }
+        for answer in mem::replace(&mut self.due_status_requests, mem::take(&mut self.status_requests)) {
             answer.send(io, self.status());
         }
         self.advance_repairs(io);

@@ -196,7 +196,9 @@ pub(crate) fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Messa
     io.mailboxes.adopt_queues();
     // Take the control executor's messages first. On a replica they carry the replication stream. A client on another
     // shard may have waited for that stream, so the stream must be applied before that client's commands.
-    for from in io.mailboxes.senders() {
+    let mut last = None;
+    while let Some(from) = io.mailboxes.next_sender(last) {
+        last = Some(from);
         // Messages that arrive during this loop wait for the next tick. The sender may first need feedback from this
         // tick, for example that a client has stopped reading.
         for _ in 0..io.mailboxes.waiting_from(from).min(threshold!(MESSAGES_PER_TICK)) {

@@ -59,7 +59,7 @@ fn spawn_sender(mut sender: Mailboxes, post: Post) -> JoinHandle<(Wakeups, Mailb
 
 fn take_all(receiver: &mut Mailboxes) -> Vec<u8> {
     receiver.adopt_queues();
-    std::iter::from_fn(|| receiver.senders().find_map(|from| receiver.take(from))).collect()
+    std::iter::from_fn(|| receiver.senders().into_iter().find_map(|from| receiver.take(from))).collect()
 }
 
 fn a_message_arrives_while_the_receiver_parks(post: Post, park: fn(&Mailboxes) -> bool) -> Verdict {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::iter::successors;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -204,18 +205,12 @@ fn bit_of(id: ExecutorId) -> u64 {
     1 << (position(id) % u64::BITS as usize)
 }
 
-/// Iterates over the executors in a set of senders, in the order of their positions below `count`.
+/// Returns the first executor in a set of senders whose position is after that of `after`, and below `count`.
 #[inline]
-fn executors_in(senders: u64, count: usize) -> impl Iterator<Item = ExecutorId> {
-    let (mut base, mut left) = (0, senders);
-    std::iter::from_fn(move || {
-        if left == 0 {
-            (base, left) = (base + u64::BITS as usize, senders);
-        }
-        let position = base + left.trailing_zeros() as usize;
-        left &= left.checked_sub(1)?;
-        (position < count).then_some(position.wrapping_sub(1))
-    })
+fn next_in(senders: u64, after: Option<ExecutorId>, count: usize) -> Option<ExecutorId> {
+    let start = after.map_or(0, |id| position(id) + 1);
+    let position = start + senders.rotate_right(start as u32).trailing_zeros() as usize;
+    (senders != 0 && position < count).then_some(position.wrapping_sub(1))
 }
 
 /// The wake-up state of all executors that exchange messages, indexed by [`position`].
@@ -417,10 +412,15 @@ impl<M> Mailboxes<M> {
         }
     }
 
-    /// Iterates over the executors whose mailboxes may have messages, with the control executor first.
+    /// Returns the next executor whose mailbox may have messages. The control executor comes first.
     #[inline]
-    pub(in crate::runtime) fn senders(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
-        executors_in(self.own_wakeup_state().senders.load(Ordering::Relaxed), self.links.len())
+    pub(in crate::runtime) fn next_sender(&self, after: Option<ExecutorId>) -> Option<ExecutorId> {
+        next_in(self.own_wakeup_state().senders.load(Ordering::Relaxed), after, self.links.len())
+    }
+
+    #[cfg(test)]
+    pub(in crate::runtime) fn senders(&self) -> Vec<ExecutorId> {
+        successors(self.next_sender(None), |last| self.next_sender(Some(*last))).collect()
     }
 
     /// Returns the number of messages waiting from `from`.
@@ -451,11 +451,13 @@ impl<M> Mailboxes<M> {
     /// Returns whether any message is waiting for this executor.
     #[cfg(test)]
     pub(in crate::runtime) fn waiting(&self) -> bool {
-        self.has_messages_from(self.senders())
+        self.has_messages_from(self.own_wakeup_state().senders.load(Ordering::Relaxed))
     }
 
-    fn has_messages_from(&self, mut senders: impl Iterator<Item = ExecutorId>) -> bool {
-        self.has_new_queues() || senders.any(|from| self.waiting_from(from) > 0)
+    fn has_messages_from(&self, senders: u64) -> bool {
+        let next = |after| next_in(senders, after, self.links.len());
+        self.has_new_queues()
+            || successors(next(None), |last| next(Some(*last))).any(|from| self.waiting_from(from) > 0)
     }
 
     /// Sets the `parked` flag before a sleep, so that senders wake this executor. Returns false if a message has
@@ -477,7 +479,7 @@ impl<M> Mailboxes<M> {
         own.parked.store(state, Ordering::Relaxed);
         let senders = own.senders.swap(0, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        if self.has_messages_from(executors_in(senders, self.links.len())) {
+        if self.has_messages_from(senders) {
             own.senders.fetch_or(senders, Ordering::Relaxed);
             self.unpark();
             return false;

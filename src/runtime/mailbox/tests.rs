@@ -150,14 +150,23 @@ fn a_full_mailbox_ends_a_nap() {
 fn a_receiver_looks_only_at_the_senders_since_its_last_sleep() {
     let mut ends = mesh(130).expect("mailboxes");
     let mut receiver = ends.remove(1);
-    let senders = |receiver: &Mailboxes<usize>| receiver.senders().collect::<Vec<_>>();
     for _ in 0..2 {
-        assert!(senders(&receiver).is_empty());
+        assert!(receiver.senders().is_empty());
         [126, 0].into_iter().for_each(|end| send(&mut ends[end], 0, 0..1));
         assert!(!receiver.park());
         // Every 64th executor has the same bit.
-        assert_eq!(senders(&receiver), [CONTROL, 62, 63, 126, 127]);
+        assert_eq!(receiver.senders(), [CONTROL, 62, 63, 126, 127]);
         assert_eq!([CONTROL, 126].map(|from| take_all(&mut receiver, from)), [[0], [0]]);
         assert!(receiver.park());
     }
+}
+
+#[test]
+fn a_pass_over_the_mailboxes_finds_a_sender_that_joins_during_it() {
+    let mut ends = mesh(4).expect("mailboxes");
+    let receiver = ends.remove(1);
+    send(&mut ends[1], 0, 0..1);
+    assert_eq!(receiver.next_sender(None), Some(1));
+    send(&mut ends[3], 0, 0..1);
+    assert_eq!(receiver.next_sender(Some(1)), Some(3));
 }
