@@ -358,6 +358,11 @@ impl Bundle {
         self.finished.fetch_add(1, Ordering::AcqRel) + 1 == self.participants.len()
     }
 
+    /// Whether the reply buffers of all parts together are small enough to keep while they are unused.
+    pub(super) fn is_small(&self) -> bool {
+        self.parts.iter().map(|part| part.output().replies.buf.capacity()).sum::<usize>() <= REUSED_BUNDLE_BYTES
+    }
+
     /// Empties the bundle for reuse. Returns `None` if it has grown too large to keep.
     pub(super) fn recycle(mut self) -> Option<Bundle> {
         if self.batch.bytes() > threshold!(REUSED_BUNDLE_BYTES) {

@@ -113,11 +113,11 @@ impl Sequenced {
         self.forecast.bytes_in_flight()
     }
 
-    /// Frees the buffers that are left over from a burst. One bundle and the joiner last longer unless memory is short,
-    /// because they have allocations for every shard.
+    /// Frees the buffers that are left over from a burst. One small bundle and the joiner last longer unless memory is
+    /// short, because they have allocations for every shard.
     pub(super) fn trim(&mut self, is_memory_short: bool) {
         self.trims = (self.trims + 1) % TRIMS_PER_LAST_BUNDLE;
-        let keeps_one = self.trims > 0 && !is_memory_short;
+        let keeps_one = self.trims > 0 && !is_memory_short && self.spare.first().is_none_or(Bundle::is_small);
         self.spare.truncate((self.spare.len() / 2).max(keeps_one.into()));
         self.spare.shrink_to_fit();
         self.draft = Default::default();
@@ -162,6 +162,18 @@ mod tests {
                 sequenced.trim(is_memory_short);
                 assert_eq!(sequenced.spare.is_empty(), left == 0);
             }
+        }
+    }
+
+    #[test]
+    fn the_last_spare_bundle_stays_only_if_all_its_parts_together_are_small() {
+        for (reply_bytes, kept) in [(1000, 1), (30_000, 0)] {
+            let (mut sequenced, mut bundle) = (Sequenced::default(), Bundle::default());
+            bundle.parts.resize_with(63, Default::default);
+            bundle.parts.iter().for_each(|part| part.output().replies.buf.reserve(reply_bytes));
+            sequenced.recycle(bundle);
+            sequenced.trim(false);
+            assert_eq!(sequenced.spare.len(), kept);
         }
     }
 }
