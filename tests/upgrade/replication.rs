@@ -98,7 +98,9 @@ fn a_released_node_reads_streams_with_active_times() {
     let old = launch.start();
     wait_until("the data is loaded", || info_number(&mut old.conn(), "loading") == 0);
     let inactive = || old.conn().ok("XINFO CONSUMERS s g").items()[0].get("inactive").unwrap().int();
-    assert!(inactive() >= 0);
+    // Only later releases read the active times in a file.
+    assert_eq!(old.conn().ok("XGROUP CREATECONSUMER s g never").int(), 0);
+    old.conn().ok("DEL s");
     node.conn().ok(&format!("MIGRATE 127.0.0.1 {} s 0 60000 COPY REPLACE", old.port));
     assert_eq!(inactive(), -1);
     old.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", node.port));
