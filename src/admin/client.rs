@@ -49,19 +49,19 @@ impl Client {
         let mut request = Vec::new();
         write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
         self.stream.write_all(&request)?;
-        self.read()
+        self.reply()
     }
 
     /// Sends a command whose words are separated by spaces. An error reply is returned as an error.
     pub(super) fn run(&mut self, line: &str) -> io::Result<Reply> {
         self.send(&[line])?;
-        accepted(self.read()?)
+        accepted(self.reply()?)
     }
 
     /// Sends several commands with short replies at once. Error replies are returned as `Ok`.
     pub(super) fn pipeline(&mut self, lines: &[String]) -> io::Result<Vec<Reply>> {
         self.send(lines)?;
-        lines.iter().map(|_| self.read()).collect()
+        lines.iter().map(|_| self.reply()).collect()
     }
 
     /// Runs a command whose reply is one string, which may exceed the limits of [`reply`].
@@ -77,7 +77,7 @@ impl Client {
         stream.read_exact(&mut [0; 2]).map(|()| value)
     }
 
-    fn send(&mut self, lines: &[impl AsRef<str>]) -> io::Result<()> {
+    pub(super) fn send(&mut self, lines: &[impl AsRef<str>]) -> io::Result<()> {
         let mut request = Vec::new();
         for words in lines.iter().map(|line| line.as_ref().split(' ')) {
             write_command(&mut request, words.clone().count(), words.map(str::as_bytes));
@@ -85,8 +85,7 @@ impl Client {
         self.stream.write_all(&request)
     }
 
-    fn read(&mut self) -> io::Result<Reply> {
-        let mut buffer = [0; READ_BUFFER_BYTES];
+    pub(super) fn reply(&mut self) -> io::Result<Reply> {
         loop {
             let Ok(parsed) = reply::parse(&self.input) else {
                 self.skip_oversized_reply()?;
@@ -100,14 +99,10 @@ impl Client {
                     reply => reply,
                 });
             }
-            match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")),
-                Ok(len) => self.input.extend_from_slice(&buffer[..len]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(io::Error::new(ErrorKind::TimedOut, "the node does not answer in time"));
-                }
-                Err(error) => return Err(error),
+            let mut buffer = [0; READ_BUFFER_BYTES];
+            match self.read(&mut buffer)? {
+                0 => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")),
+                len => self.input.extend_from_slice(&buffer[..len]),
             }
         }
     }
@@ -134,6 +129,35 @@ impl Client {
             }
         }
         Ok(())
+    }
+}
+
+/// The bytes of the connection, for data that is no reply. All replies must have been read.
+impl Read for Client {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.stream.read(buffer) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                result => return result.map_err(name_timeout),
+            }
+        }
+    }
+}
+
+impl Write for Client {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.write(bytes).map_err(name_timeout)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
+    }
+}
+
+fn name_timeout(error: io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "the node does not answer in time"),
+        _ => error,
     }
 }
 
@@ -204,11 +228,34 @@ impl Info {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
+
+    /// Returns 0 for a missing field.
+    pub(super) fn number(&self, name: &str) -> u64 {
+        self.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    /// Iterates over the values of the fields whose names are `prefix` and a number.
+    pub(super) fn numbered(&self, prefix: &str) -> impl Iterator<Item = &str> {
+        let is_numbered = move |name: &str| name.strip_prefix(prefix).is_some_and(|it| it.parse::<u32>().is_ok());
+        self.fields().filter(move |(name, _)| is_numbered(name)).map(|(_, line)| line)
+    }
+
+    pub(super) fn numbered_parts(&self, prefix: &str, name: &str) -> impl Iterator<Item = &str> {
+        self.numbered(prefix).filter_map(move |line| part(line, name))
+    }
+
+    pub(super) fn sum_over_databases(&self, name: &str) -> u64 {
+        self.numbered_parts("db", name).flat_map(str::parse).fold(0, u64::saturating_add)
+    }
 }
 
 /// Splits the value of an INFO field such as `db0`.
 pub(super) fn parse_name_value_pairs(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split(',').filter_map(|part| part.split_once('='))
+}
+
+pub(super) fn part<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    parse_name_value_pairs(line).find_map(|(key, value)| (key == name).then_some(value))
 }
 
 #[derive(PartialEq)]

@@ -1,8 +1,10 @@
-//! Tools for operators: metrics, the web console, `basalt top`, the health check, and the Sentinel and cluster helpers.
+//! Tools for operators: metrics, the web console, `basalt top`, the health check, backups, and the Sentinel and cluster
+//! helpers.
 //!
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
+mod backup;
 pub(crate) mod client;
 mod console;
 mod create_cluster;
@@ -10,6 +12,7 @@ mod group_cluster;
 mod healthcheck;
 pub(crate) mod http;
 mod metrics;
+mod progress;
 mod sample;
 pub(crate) mod sentinel_tools;
 mod top;
@@ -28,6 +31,8 @@ pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode>
         "add-group" => (group_cluster::add_command(), group_cluster::add),
         "remove-group" => (group_cluster::remove_command(), group_cluster::remove),
         "rebalance" => (group_cluster::rebalance_command(), group_cluster::rebalance),
+        "backup" => (backup::backup_command(), backup::create),
+        "restore" => (backup::restore_command(), backup::restore),
         "top" => (top::command(), top::run),
         _ => return None,
     };

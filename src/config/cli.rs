@@ -184,6 +184,8 @@ Examples:
   basalt add-group --help                       how to add a group to a cluster of groups
   basalt remove-group --help                    how to drain a group and take it out
   basalt rebalance --help                       how to divide the slots evenly among the groups
+  basalt backup FOLDER HOST:PORT                saves that node, or its whole group or cluster
+  basalt restore --help                         how to load such a backup
   basalt top -p 7777                            shows what that node is doing
   basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does

@@ -23,6 +23,17 @@ impl Ranges {
         is_valid.then_some(Ranges(pairs))
     }
 
+    /// Reads words of the form `SLOT` or `FIRST-LAST`, in any order.
+    pub(crate) fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Option<Ranges> {
+        let mut slots = SlotSet::default();
+        for word in words {
+            let (first, last) = word.split_once('-').unwrap_or((word, word));
+            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            (first <= last && last < SLOTS).then(|| slots.insert_range(first, last))?;
+        }
+        Some((&slots).into())
+    }
+
     pub(crate) fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
         let mut pairs = Vec::new();
         let mut open = None;

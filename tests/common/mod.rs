@@ -28,6 +28,7 @@ pub(crate) mod sentinels;
 pub(crate) mod server;
 mod skip;
 pub(crate) mod tls;
+pub(crate) mod tool;
 
 pub(crate) use conn::{Conn, Reply};
 pub(crate) use link::Link;

@@ -12,6 +12,7 @@ mod generator;
 #[path = "../replication/support/mod.rs"]
 mod support;
 
+mod backup;
 mod bloom;
 mod checkers;
 mod checksums;

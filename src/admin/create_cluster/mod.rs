@@ -44,6 +44,7 @@ pub(super) fn command() -> Command {
                 .long("keep-keys")
                 .action(ArgAction::SetTrue)
                 .help("Give each slot to the group that has its keys"),
+            group_cluster::replace_lost_flag(),
             group_cluster::dry_run_flag(),
         ])
 }
@@ -73,7 +74,7 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     if !is_divisible {
         return Err(io::Error::other(uneven));
     }
-    if let Some(flag) = ["keep-keys", "dry-run"].into_iter().find(|flag| matches.get_flag(flag)) {
+    if let Some(flag) = ["keep-keys", "replace-lost", "dry-run"].into_iter().find(|flag| matches.get_flag(flag)) {
         return Err(io::Error::other(format!("--{flag} needs nodes with a 'group' line")));
     }
     if shape.primaries < MIN_PRIMARIES_FOR_FAILOVER && replicas > 0 {

@@ -8,7 +8,7 @@
 mod admission;
 mod nodes;
 mod plan;
-mod progress;
+mod replacement;
 mod transfers;
 mod view;
 
@@ -23,10 +23,15 @@ use crate::slots::SLOTS;
 use admission::Admission;
 use nodes::Nodes;
 use plan::{Layout, Move};
-use view::View;
+pub(super) use view::View;
 
 pub(super) fn dry_run_flag() -> Arg {
     Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue).help("Check the groups, print the plan, and stop")
+}
+
+pub(super) fn replace_lost_flag() -> Arg {
+    let help = "Give an empty group the slots, without the keys, of the group whose name and addresses it has taken";
+    Arg::new("replace-lost").long("replace-lost").action(ArgAction::SetTrue).help(help)
 }
 
 fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
@@ -47,6 +52,7 @@ pub(super) fn add_command() -> Command {
         "Adds an empty group to a cluster of groups, and gives it its share of the slots.",
         Some(member),
     )
+    .arg(replace_lost_flag())
 }
 
 pub(super) fn remove_command() -> Command {
@@ -66,6 +72,9 @@ pub(super) fn create(matches: &ArgMatches, addresses: &[Address], replicas: Opti
     let clusters: Vec<String> = listed.iter().filter(|it| it.is_in_cluster()).map(|it| it.cluster_id.clone()).collect();
     for View { name, .. } in listed.extract_if(.., |it| it.standing == "left" && clusters.contains(&it.cluster_id)) {
         writeln!(io::stdout(), "Group '{name}' has left the cluster. 'basalt add-group' brings it back")?;
+    }
+    if tool.replace_lost(matches, &listed)? && tool.is_dry_run {
+        return tool.conclude("");
     }
     let mut groups = tool.retry(|nodes| nodes.survey(&listed))?;
     let is_listed = |index: usize| index < listed.len();
@@ -91,7 +100,11 @@ pub(super) fn add(matches: &ArgMatches) -> io::Result<()> {
     let mut tool = Tool::of(matches)?;
     let (seed, member) = (tool.cluster_node(matches)?, address(matches, "member")?);
     let new = tool.retry(|nodes| nodes.view(&member))?;
-    let groups = tool.await_transfers(&[new, seed])?;
+    let known = [new, seed];
+    if tool.replace_lost(matches, &known)? {
+        return tool.conclude(&format!("Group '{}' has the slots of the lost group", known[0].name));
+    }
+    let groups = tool.await_transfers(&known)?;
     let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
     let mut layout = admission.layout(&groups);
     tool.carry_out(&groups, &admission, &layout.fill(|index| index == 0))?;
@@ -204,6 +217,32 @@ impl Tool {
             writeln!(io::stdout(), "A transfer is running. The plan will differ once it has ended")?;
         }
         Ok(groups)
+    }
+
+    /// Carries out `--replace-lost`. Returns whether it has found a lost group.
+    fn replace_lost(&mut self, matches: &ArgMatches, known: &[View]) -> io::Result<bool> {
+        let seed = known.iter().find(|group| group.is_in_cluster());
+        let Some(seed) = seed.filter(|_| matches.get_flag("replace-lost")) else { return Ok(false) };
+        let lost = self.retry(|nodes| {
+            replacement::lost_groups(&known.iter().map(|it| nodes.refresh(it)).collect::<io::Result<Vec<_>>>()?)
+        })?;
+        for row in &lost {
+            writeln!(
+                io::stdout(),
+                "Plan: give up the lost group '{}' and the keys of its slots:{}",
+                row.name,
+                row.slots
+            )?;
+        }
+        if !lost.is_empty() && !self.is_dry_run {
+            self.retry(|nodes| replacement::forget(nodes, seed, &lost))?;
+            let groups = self.await_transfers(known)?;
+            let admission = self.retry(|nodes| Admission::check(nodes, &groups, false))?;
+            let mut layout = admission.layout(&groups);
+            let moves: Vec<Move> = lost.iter().flat_map(|row| layout.give(&row.name, &row.slots)).collect();
+            self.carry_out(&groups, &admission, &moves)?;
+        }
+        Ok(!lost.is_empty())
     }
 
     /// Prints the plan, and carries it out unless this is a dry run.

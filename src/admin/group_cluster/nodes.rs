@@ -49,7 +49,8 @@ impl Nodes {
             return Ok(primary);
         }
         Err(io::Error::other(format!(
-            "{} no longer belongs to the cluster's group '{}'. If that group is lost, see CLUSTER GROUPS FORGET",
+            "{} no longer belongs to the cluster's group '{}'. If that group is lost, run 'basalt create-cluster' \
+             or 'basalt add-group' with --replace-lost",
             primary.address, row.name
         )))
     }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::nodes::Nodes;
 use super::plan::Move;
-use super::progress::Progress;
 use super::view::View;
 use crate::admin::client::{is_final, refusal};
+use crate::admin::progress::Progress;
 use crate::cluster::groups::CANCELLED;
 
 /// How often a transfer may fail without a failover in between. Each attempt may copy all keys again.
@@ -65,7 +65,7 @@ pub(super) fn run(nodes: &mut Nodes, groups: &[View], moves: &[Move], wait: Dura
             }
         }
         progress.advance(mark(&groups));
-        progress.show(tasks.iter().map(|task| task.moved_slots(&groups)).sum(), total)?;
+        progress.show(tasks.iter().map(|task| task.moved_slots(&groups)).sum(), total, "slots")?;
         outcome
     })
 }
@@ -158,7 +158,7 @@ pub(super) fn await_calm(nodes: &mut Nodes, known: &[View], wait: Duration) -> i
         let groups = nodes.survey(known)?;
         let sources = || groups.iter().filter_map(|group| Some((copied_slots(group)?, group.own.transfer_slots)));
         progress.advance(mark(&groups));
-        progress.show(sources().map(|it| it.0).sum(), sources().map(|it| it.1).sum())?;
+        progress.show(sources().map(|it| it.0).sum(), sources().map(|it| it.1).sum(), "slots")?;
         groups.iter().try_for_each(check_idle).map(|()| groups)
     })
 }

@@ -2,14 +2,14 @@
 
 use std::io;
 
-use crate::admin::client::{Info, parse_name_value_pairs, refusal};
+use crate::admin::client::{Info, part, refusal};
 use crate::observe::cluster_groups::receives_gossip;
 use crate::slots::Ranges;
 
 pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace";
 
 #[derive(Clone)]
-pub(super) struct View {
+pub(in crate::admin) struct View {
     /// The node's address in its group.
     pub address: String,
     /// The group's name.
@@ -30,34 +30,33 @@ pub(super) struct View {
 }
 
 #[derive(Clone)]
-pub(super) struct Member {
+pub(in crate::admin) struct Member {
     pub address: String,
     pub is_caught_up: bool,
 }
 
 /// A `cluster_groupN` line.
 #[derive(Clone, Default)]
-pub(super) struct Row {
+pub(in crate::admin) struct Row {
     pub name: String,
     pub id: String,
     pub is_down: bool,
     pub epoch: u64,
     pub serial: u64,
     pub addresses: Vec<String>,
+    pub primary: String,
     pub slots: Ranges,
+    /// The slots that the group may still claim, although its target may already serve them.
+    pub given_slots: Ranges,
     /// The stage of the group's transfer.
     pub transfer: Option<String>,
     pub transfer_slots: usize,
 }
 
-fn part<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    parse_name_value_pairs(line).find_map(|(key, value)| (key == name).then_some(value))
-}
-
 impl Row {
     fn parse(line: &str) -> Option<Row> {
-        let range =
-            |text: &str| text.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+        let ranges = |name| Ranges::parse(part(line, name)?.split_terminator(';'));
+        let stage = part(line, "transfer")?;
         Some(Row {
             name: part(line, "name")?.into(),
             id: part(line, "id")?.into(),
@@ -65,10 +64,10 @@ impl Row {
             epoch: part(line, "epoch")?.parse().ok()?,
             serial: part(line, "serial")?.parse().ok()?,
             addresses: part(line, "addresses")?.split_terminator(';').map(Into::into).collect(),
-            slots: Ranges::from_valid_pairs(
-                part(line, "ranges")?.split_terminator(';').map(range).collect::<Option<_>>()?,
-            )?,
-            transfer: part(line, "transfer").filter(|stage| *stage != "none").map(Into::into),
+            primary: part(line, "primary")?.into(),
+            slots: ranges("ranges")?,
+            given_slots: if stage == "given" { ranges("transfer_ranges")? } else { Ranges::default() },
+            transfer: (stage != "none").then(|| stage.into()),
             transfer_slots: part(line, "transfer_slots")?.parse().ok()?,
         })
     }
@@ -76,12 +75,8 @@ impl Row {
 
 impl View {
     /// Fails unless the node is a member of a formed group, and runs in cluster mode.
-    pub(super) fn of(info: &Info) -> io::Result<View> {
+    pub(in crate::admin) fn of(info: &Info) -> io::Result<View> {
         let text = |name| info.get(name).unwrap_or_default().to_owned();
-        let lines = |prefix: &'static str| {
-            let is_numbered = move |name: &str| name.strip_prefix(prefix).is_some_and(|it| it.parse::<u32>().is_ok());
-            info.fields().filter(move |(name, _)| is_numbered(name)).map(|(_, line)| line)
-        };
         let (name, address, problem) = (text("group_name"), text("group_address"), text("group_problem"));
         match (info.get("group_state"), info.get("cluster_groups_state")) {
             (None, _) => return Err(refusal("it has no 'group' line, which every node of a cluster of groups needs")),
@@ -92,18 +87,18 @@ impl View {
             }
             _ => {}
         }
-        let rows: Option<Vec<Row>> = lines("cluster_group").map(Row::parse).collect();
+        let rows: Option<Vec<Row>> = info.numbered("cluster_group").map(Row::parse).collect();
         let rows = rows.ok_or(refusal("INFO cluster is malformed"))?;
         let member = |line| Member {
             address: part(line, "address").unwrap_or_default().into(),
             is_caught_up: part(line, "caught_up") == Some("1"),
         };
-        let members: Vec<Member> = lines("group_member").map(member).collect();
+        let members: Vec<Member> = info.numbered("group_member").map(member).collect();
         let is_own = |row: &&Row| row.name == name && members.iter().any(|it| row.addresses.contains(&it.address));
         Ok(View {
             own: rows.iter().find(is_own).cloned().unwrap_or_default(),
             primary: text("group_primary"),
-            keys: lines("db").filter_map(|line| part(line, "keys")?.parse::<u64>().ok()).fold(0, u64::saturating_add),
+            keys: info.sum_over_databases("keys"),
             cluster_id: text("cluster_groups_id"),
             standing: text("cluster_groups_state"),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),

@@ -38,7 +38,7 @@ pub const PIECE_BYTES: usize = 64 << 10;
 pub const MAX_OPEN_RECORDS: usize = 1024;
 
 /// Consumes the value of a piece. Returns its bytes, and whether it is the last.
-pub(super) fn read<'a>(input: &mut &'a [u8]) -> Result<(&'a [u8], bool), Reason> {
+pub(crate) fn read<'a>(input: &mut &'a [u8]) -> Result<(&'a [u8], bool), Reason> {
     let [is_last] = take_array(input)?;
     let len = usize::try_from(length::read_plain(input)?).unwrap_or(usize::MAX);
     Ok((take(input, len)?, is_last != 0))

@@ -322,6 +322,11 @@ impl Reader {
         self.progress.offset + (self.buffer.len() - self.consumed) as u64
     }
 
+    /// Returns the offset after the item or piece that was returned last.
+    pub(crate) fn item_end(&self) -> u64 {
+        self.progress.offset
+    }
+
     /// Call at the end of the input, after [`Reader::drain`] has returned all items. Fails unless the stream has ended.
     pub fn finish(&self) -> Result<(), Error> {
         if self.has_ended() && self.has_buffered() {

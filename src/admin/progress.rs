@@ -1,4 +1,4 @@
-//! Shows how far the slots have moved, and ends a wait in which nothing advances.
+//! Shows how far a tool has come, and ends a wait in which nothing advances.
 
 use std::io::{self, IsTerminal, Write};
 use std::thread;
@@ -25,11 +25,14 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    pub(super) fn new() -> Progress {
+        let (now, is_terminal) = (Instant::now(), io::stdout().is_terminal());
+        Progress { is_terminal, shown: String::new(), shown_at: now, mark: 0, advanced_at: now }
+    }
+
     /// Repeats `step` until it succeeds, fails for good, or has not advanced for `wait`.
     pub(super) fn watch<T>(wait: Duration, mut step: impl FnMut(&mut Progress) -> io::Result<T>) -> io::Result<T> {
-        let (now, is_terminal) = (Instant::now(), io::stdout().is_terminal());
-        let mut progress = Progress { is_terminal, shown: String::new(), shown_at: now, mark: 0, advanced_at: now };
-        let mut printed = String::new();
+        let (mut progress, mut printed) = (Progress::new(), String::new());
         loop {
             let reason = match step(&mut progress) {
                 Err(error) if !is_final(&error) => error.to_string(),
@@ -39,7 +42,7 @@ impl Progress {
             if idle >= wait.max(QUIET_WAIT) {
                 progress.erase()?;
                 return Err(io::Error::other(format!(
-                    "No progress for {} s: {reason}\nA running transfer continues. Run this command again to finish.",
+                    "No progress for {} s: {reason}\nRun this command again to finish.",
                     idle.as_secs()
                 )));
             } else if idle >= QUIET_WAIT && reason != printed {
@@ -58,9 +61,9 @@ impl Progress {
         }
     }
 
-    pub(super) fn show(&mut self, done: usize, total: usize) -> io::Result<()> {
+    pub(super) fn show(&mut self, done: usize, total: usize, unit: &str) -> io::Result<()> {
         let Some(percent) = (100 * done.min(total)).checked_div(total) else { return Ok(()) };
-        let text = format!("{percent:3}%  {done} of {total} slots");
+        let text = format!("{percent:3}%  {done} of {total} {unit}");
         if text == self.shown || self.shown_at.elapsed() < if self.is_terminal { BAR_PERIOD } else { LINE_PERIOD } {
             return Ok(());
         }
@@ -80,7 +83,7 @@ impl Progress {
         writeln!(io::stdout(), "{line}")
     }
 
-    fn erase(&mut self) -> io::Result<()> {
+    pub(super) fn erase(&mut self) -> io::Result<()> {
         if self.is_terminal && !std::mem::take(&mut self.shown).is_empty() {
             write!(io::stdout(), "\r\x1b[K")?;
         }

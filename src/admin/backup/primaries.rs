@@ -1,0 +1,197 @@
+//! Finds the nodes that have the slots, starting from any node of a group or of either kind of cluster.
+
+use std::io;
+use std::time::Duration;
+
+use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
+use crate::admin::group_cluster::View;
+use crate::slots::Ranges;
+
+/// The fewest steps of a group's serial number in which a slot can leave the group and return.
+const ROUND_TRIP_STEPS: u64 = 5;
+/// How long a node may be silent while it sends or stores data, unless `--timeout` is longer.
+const DATA_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What one node reports about itself.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub options: Options,
+    /// The name of its group, or else its address.
+    pub name: String,
+    /// Changes whenever acknowledged writes may be lost: the ID of the process, or the name of a group.
+    pub identity: String,
+    /// The slots whose latest values it has. A node outside groups and clusters has all, even as a replica.
+    pub slots: Ranges,
+    pub is_replica: bool,
+    pub keys: u64,
+    pub evicted_keys: u64,
+    /// Grows by at least [`ROUND_TRIP_STEPS`] if a slot leaves and returns.
+    steps: u64,
+    /// The addresses of the other primaries, and of all other nodes.
+    primaries: Vec<String>,
+    peers: Vec<String>,
+}
+
+impl Node {
+    pub(super) fn ask(options: &Options, client: &mut Client) -> io::Result<Node> {
+        let info = Info::of(client.run("INFO server persistence stats replication group cluster keyspace")?)?;
+        if info.get("loading").ok_or(refusal("it stores no keys. Name a data node"))? == "1" {
+            return Err(io::Error::other("it is loading its data"));
+        }
+        let group = info.get("group_name");
+        let mut node = Node {
+            options: options.clone(),
+            name: group.map_or_else(|| options.address(), Into::into),
+            identity: group.or(info.get("run_id")).unwrap_or_default().into(),
+            slots: Ranges::all(),
+            is_replica: info.get("role") != Some("master"),
+            keys: info.sum_over_databases("keys"),
+            evicted_keys: info.number("evicted_keys"),
+            steps: 0,
+            primaries: Vec::new(),
+            peers: Vec::new(),
+        };
+        if group.is_some() {
+            node.read_group(&info)?;
+        } else if info.get("cluster_enabled") == Some("1") {
+            let text = client.fetch("CLUSTER NODES")?;
+            node.read_cluster(&String::from_utf8_lossy(&text)).ok_or(refusal("CLUSTER NODES is malformed"))?;
+        }
+        Ok(node)
+    }
+
+    fn read_group(&mut self, info: &Info) -> io::Result<()> {
+        let text = |name| info.get(name).unwrap_or_default();
+        let (address, primary) = (text("group_address"), text("group_primary"));
+        if primary.is_empty() {
+            return Err(io::Error::other(format!("group '{}' has no primary. {}", self.name, text("group_problem"))));
+        }
+        self.peers = info.numbered_parts("group_member", "address").map(Into::into).collect();
+        if text("cluster_enabled") == "1" {
+            let view = View::of(info)?;
+            if !matches!(&*view.standing, "member" | "alone") {
+                return Err(io::Error::other(format!(
+                    "group '{}' serves no slots. {}",
+                    self.name,
+                    text("cluster_groups_problem")
+                )));
+            }
+            for row in view.rows.into_iter().filter(|row| row.id != view.own.id) {
+                self.primaries.push(row.primary);
+                self.peers.extend(row.addresses);
+            }
+            (self.slots, self.steps) = (view.own.slots.without(&view.own.given_slots), view.own.serial);
+        }
+        self.peers.retain(|peer| peer != address);
+        self.is_replica |= primary != address;
+        if self.is_replica {
+            self.slots = Ranges::default();
+            self.primaries.push(primary.into());
+        }
+        Ok(())
+    }
+
+    fn read_cluster(&mut self, nodes: &str) -> Option<()> {
+        for line in nodes.lines() {
+            let words: Vec<&str> = line.split_whitespace().collect();
+            let [_, address, flags, _, _, _, epoch, _, ranges @ ..] = &words[..] else { return None };
+            let (moving, owned): (Vec<&str>, _) = ranges.iter().partition(|range| range.starts_with('['));
+            if flags.contains("myself") {
+                // The keys of a slot that moves key by key are on two nodes.
+                let moving = moving.iter().filter_map(|mark| mark[1..].split('-').next());
+                self.slots = Ranges::parse(owned)?.without(&Ranges::parse(moving)?);
+                self.steps = epoch.parse::<u64>().ok()?.saturating_mul(ROUND_TRIP_STEPS);
+            } else {
+                let (host, port) = address.split('@').next()?.rsplit_once(':')?;
+                let address = Address { host: host.into(), port: port.parse().ok()? }.with_brackets();
+                self.primaries.extend((!owned.is_empty()).then(|| address.clone()));
+                self.peers.push(address);
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the slots that the node has had all the time since an earlier report.
+    pub(super) fn slots_kept_since(&self, earlier: &Node) -> Ranges {
+        match self.steps.wrapping_sub(earlier.steps) < ROUND_TRIP_STEPS {
+            true => self.slots.intersection(&earlier.slots),
+            false => Ranges::default(),
+        }
+    }
+
+    /// Opens a connection for bulk data.
+    pub(super) fn connect(&self) -> io::Result<Client> {
+        let mut options = self.options.clone();
+        options.timeout = options.timeout.max(DATA_TIMEOUT);
+        options.connect()
+    }
+
+    /// Runs `work` on a new connection. Every error names the node.
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Client) -> io::Result<T>) -> io::Result<T> {
+        work(&mut self.connect()?).map_err(|error| at(self.options.address(), error))
+    }
+}
+
+fn visit(options: &Options) -> io::Result<Node> {
+    Node::ask(options, &mut options.connect()?).map_err(|error| at(options.address(), error))
+}
+
+/// A node, a group or a cluster.
+pub(super) struct Deployment {
+    /// All known nodes. The first is asked next.
+    contacts: Vec<Options>,
+    /// How long a step may make no progress.
+    pub wait: Duration,
+}
+
+impl Deployment {
+    pub(super) fn new(seed: Options, wait: Duration) -> Deployment {
+        Deployment { contacts: vec![seed], wait }
+    }
+
+    pub(super) fn all_nodes(&self) -> &[Options] {
+        &self.contacts
+    }
+
+    /// Returns the primaries. No slot is on two of them, but a slot that is changing hands may be on none.
+    pub(super) fn survey(&mut self) -> io::Result<Vec<Node>> {
+        self.ask_first_contact().inspect_err(|error| self.contacts.rotate_left(usize::from(!is_final(error))))
+    }
+
+    fn ask_first_contact(&mut self) -> io::Result<Vec<Node>> {
+        let contact = visit(&self.contacts[0])?;
+        let options_of = |address: &String| Address::parse(address, NODE_PORT).map(|it| contact.options.at(&it));
+        self.contacts.retain(|known| known.address() == contact.options.address());
+        self.contacts.extend(contact.peers.iter().flat_map(options_of));
+        let mut nodes: Vec<Node> =
+            contact.primaries.iter().map(|it| visit(&options_of(it)?)).collect::<Result<_, _>>()?;
+        if let Some(former) = nodes.iter().find(|node| node.is_replica) {
+            return Err(io::Error::other(format!("{} is not a primary now", former.options.address())));
+        }
+        nodes.extend((!contact.is_replica || !contact.slots.is_empty()).then_some(contact));
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        if nodes.iter().map(|node| node.slots.len()).sum::<usize>() > slots_of(&nodes).len() {
+            return Err(io::Error::other("two primaries claim the same slots"));
+        }
+        Ok(nodes)
+    }
+
+    /// Repeats `work` on the current primaries until it succeeds. Together they have all slots.
+    pub(super) fn with_primaries<T>(&mut self, mut work: impl FnMut(&[Node]) -> io::Result<T>) -> io::Result<T> {
+        retry(self.wait, || {
+            let nodes = self.survey()?;
+            match Ranges::all().without(&slots_of(&nodes)) {
+                missing if missing.is_empty() => work(&nodes),
+                missing => Err(unserved(&missing)),
+            }
+        })
+    }
+}
+
+fn slots_of(nodes: &[Node]) -> Ranges {
+    nodes.iter().fold(Ranges::default(), |all, node| all.union(&node.slots))
+}
+
+pub(super) fn unserved(slots: &Ranges) -> io::Error {
+    io::Error::other(format!("these slots are moving or have no primary:{slots}"))
+}

@@ -1,0 +1,182 @@
+//! `basalt restore`: checks a backup and its target, and then copies the libraries, the keys and the users.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+
+use super::catalog::{Libraries, Mark, restore_users};
+use super::download::failure_of;
+use super::manifest::{Manifest, Part};
+use super::primaries::{Deployment, Node};
+use super::scan::{Entry, scan};
+use super::upload::{PAYLOAD_OVERHEAD_BYTES, Upload};
+use crate::admin::client::{Client, pairs, refusal};
+use crate::admin::progress::Progress;
+use crate::resp::reply::Reply;
+use crate::slots::Ranges;
+
+/// The number of keys between two updates of the progress.
+const PROGRESS_KEYS: usize = 64;
+
+pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
+    let (folder, mut deployment) = super::start(matches)?;
+    let manifest = Manifest::read(&folder)?;
+    let chosen = chosen_slots(matches, &mut deployment)?;
+    let slots = chosen.clone().unwrap_or_else(Ranges::all);
+    let job = Job { mark: Mark::of(&manifest, &slots), folder, manifest, slots, merges: matches.get_flag("merge") };
+    let contents = job.inspect()?;
+    let targets = deployment.with_primaries(|nodes| job.check_targets(nodes, &contents))?;
+    let names = targets.iter().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
+    writeln!(io::stdout(), "Plan: restore {} keys in {} slots to {names}", contents.keys, job.slots.len())?;
+    if matches.get_flag("dry-run") {
+        return writeln!(io::stdout(), "Dry run: the backup is intact, and nothing has changed");
+    }
+    let mut carry_out = || {
+        job.copy(&contents, &targets, &mut deployment)?;
+        // A deployment that has kept some data has newer users than the backup.
+        if chosen.is_none() && !job.merges {
+            restore_users(&job.manifest, &mut deployment)?;
+        }
+        deployment.with_primaries(|nodes| nodes.iter().try_for_each(|node| node.with(|it| job.mark.remove(it))))
+    };
+    carry_out().map_err(|error| refusal(format!("{error}\nThe restore is unfinished. Run this command again.")))?;
+    writeln!(io::stdout(), "The restore is complete")
+}
+
+fn chosen_slots(matches: &ArgMatches, deployment: &mut Deployment) -> io::Result<Option<Ranges>> {
+    if let Some(text) = matches.get_one::<String>("slots") {
+        let slots = Ranges::parse(text.split([',', ';', ' ']).filter(|range| !range.is_empty()));
+        return slots
+            .filter(|it| !it.is_empty())
+            .map(Some)
+            .ok_or(refusal("--slots needs ranges such as 0-99,200-16383"));
+    }
+    let Some(name) = matches.get_one::<String>("group") else { return Ok(None) };
+    deployment.with_primaries(|nodes| match nodes.iter().find(|node| node.name == *name && !node.slots.is_empty()) {
+        Some(node) => Ok(Some(node.slots.clone())),
+        None => Err(refusal(format!("The target has no group '{name}' with slots"))),
+    })
+}
+
+struct Job {
+    folder: PathBuf,
+    manifest: Manifest,
+    slots: Ranges,
+    mark: Mark,
+    merges: bool,
+}
+
+/// What a backup has in the chosen slots.
+#[derive(Default)]
+struct Contents {
+    keys: u64,
+    last_database: u64,
+    longest_payload_bytes: u64,
+    libraries: Libraries,
+}
+
+impl Job {
+    /// Visits the libraries and the keys of the chosen slots, and verifies their files.
+    fn read(&self, unit: &str, mut visit: impl FnMut(Entry<'_>, &Path) -> io::Result<()>) -> io::Result<()> {
+        let parts = || self.manifest.parts.iter().filter(|part| !part.slots.intersection(&self.slots).is_empty());
+        let (mut progress, mut done, total) = (Progress::new(), 0, parts().map(|part| part.keys as usize).sum());
+        let outcome = parts().try_for_each(|Part { file, sha256, .. }| {
+            let path = self.folder.join(file);
+            let digest = scan(&path, &mut |entry| {
+                let Entry::Key(key) = &entry else { return visit(entry, &path) };
+                done += 1;
+                if done % PROGRESS_KEYS == 0 || key.value.is_none() {
+                    progress.show(done, total, unit)?;
+                }
+                if self.slots.contains(key.slot()) { visit(entry, &path) } else { Ok(()) }
+            });
+            let mismatch = refusal("its checksum differs from that in the manifest");
+            digest.and_then(|digest| (digest == *sha256).then_some(()).ok_or(mismatch)).map_err(failure_of(&path))
+        });
+        progress.erase().and(outcome)
+    }
+
+    fn inspect(&self) -> io::Result<Contents> {
+        let mut contents = Contents::default();
+        self.read("keys checked", |entry, _| {
+            match entry {
+                Entry::Library(code) => contents.libraries.note(code)?,
+                Entry::Key(key) => {
+                    let payload_bytes = key.head.value_bytes + PAYLOAD_OVERHEAD_BYTES;
+                    contents.keys += 1;
+                    contents.last_database = contents.last_database.max(key.head.database);
+                    contents.longest_payload_bytes = contents.longest_payload_bytes.max(payload_bytes);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(contents)
+    }
+
+    fn targets_among<'a>(&self, nodes: &'a [Node]) -> impl Iterator<Item = &'a Node> {
+        nodes.iter().filter(|node| !node.slots.intersection(&self.slots).is_empty())
+    }
+
+    /// Returns the primaries that will get keys.
+    fn check_targets(&self, nodes: &[Node], contents: &Contents) -> io::Result<Vec<Node>> {
+        let mut may_have_keys = self.merges;
+        for node in self.targets_among(nodes) {
+            if node.is_replica {
+                return Err(refusal(format!("{} is a replica. Name its primary", node.name)));
+            }
+            may_have_keys |=
+                node.with(|client| contents.check_limits(client).and_then(|()| self.mark.is_on(client)))?;
+        }
+        match self.targets_among(nodes).find(|node| node.keys > 0 && !may_have_keys) {
+            Some(Node { name, keys, .. }) => Err(refusal(format!(
+                "'{name}' already has {keys} keys, so nothing was restored. Empty it, or add --merge to restore the \
+                 keys that it lacks"
+            ))),
+            None => Ok(self.targets_among(nodes).cloned().collect()),
+        }
+    }
+
+    fn copy(&self, contents: &Contents, targets: &[Node], deployment: &mut Deployment) -> io::Result<()> {
+        let prepare = |client: &mut Client| self.mark.set(client).and_then(|()| contents.libraries.add_to(client));
+        deployment.with_primaries(|nodes| self.targets_among(nodes).try_for_each(|node| node.with(prepare)))?;
+        let mut upload = Upload::new(deployment);
+        self.read("keys", |entry, path| if let Entry::Key(key) = entry { upload.add(&key, path) } else { Ok(()) })?;
+        upload.flush()?;
+        deployment.with_primaries(|nodes| targets.iter().try_for_each(|before| self.check_survival(before, nodes)))
+    }
+
+    /// Fails if a primary may have lost keys that it had confirmed.
+    fn check_survival(&self, before: &Node, nodes: &[Node]) -> io::Result<()> {
+        let name = &before.name;
+        match nodes.iter().find(|node| node.identity == before.identity) {
+            Some(node) if node.with(|client| self.mark.is_on(client))? => {
+                match node.evicted_keys.saturating_sub(before.evicted_keys) {
+                    0 => Ok(()),
+                    count => writeln!(io::stderr(), "Warning: '{name}' is full, and has evicted {count} keys"),
+                }
+            }
+            _ => Err(refusal(format!("'{name}' has restarted or has been replaced, and may have lost keys"))),
+        }
+    }
+}
+
+impl Contents {
+    fn check_limits(&self, client: &mut Client) -> io::Result<()> {
+        let Contents { last_database, longest_payload_bytes, .. } = *self;
+        if last_database > 0
+            && let Reply::Error(text) = client.request(&["SELECT", &last_database.to_string()])?
+        {
+            return Err(refusal(format!("the backup has keys in database {last_database}: {text}")));
+        }
+        // A user without CONFIG gets the node's own error later.
+        let limits = client.request(&["CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit"])?;
+        let is_short = |limit: &Reply| limit.text().and_then(|it| it.parse().ok()) < Some(longest_payload_bytes);
+        match pairs(&limits).find(|(_, limit)| is_short(limit)).and_then(|(name, _)| name.text()) {
+            Some(name) => {
+                Err(refusal(format!("the backup has a value of {longest_payload_bytes} bytes. Raise {name}")))
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! `basalt backup` and `basalt restore` for one node. The suite `group` has those for groups and clusters.
+
+use crate::common::server::{Server, TempDir};
+use crate::common::tool::{Tool, assert_fails, assert_says, run};
+use crate::common::{Conn, Rng, info_number, wait_until};
+use std::fs;
+
+const AT_ONCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"];
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";
+
+fn node() -> Server {
+    Server::basalt(&AT_ONCE)
+}
+
+fn line(tool: &str, folder: &TempDir, server: &Server) -> String {
+    format!("{tool} {} 127.0.0.1:{}", folder.path().display(), server.port)
+}
+
+fn fill(conn: &mut Conn) {
+    let mut rng = Rng::new(1);
+    for line in [
+        "DEBUG POPULATE 3000",
+        "SET ttl v PXAT 99999999999999",
+        "HSET hash a 1",
+        "ZADD zset 1.5 a",
+        "XADD stream 1-1 a b",
+        "ACL SETUSER app on >secret ~app:* +get (~other +set)",
+        "SELECT 9",
+        "SADD set a b",
+    ] {
+        conn.ok(line);
+    }
+    assert_eq!(conn.argv(&["FUNCTION", "LOAD", LIBRARY]).text(), "lib");
+    assert!(!conn.argv(&[&b"SET"[..], b"long", &rng.bytes(3 << 20)]).is_error());
+    (0..40).for_each(|_| assert!(!conn.argv(&[&b"RPUSH"[..], b"list", &rng.bytes(60_000)]).is_error()));
+}
+
+fn backup_of(source: &Server) -> TempDir {
+    let folder = TempDir::new();
+    fill(&mut source.conn());
+    assert_says(&run(&line("backup", &folder, source)), "complete: 3007 keys");
+    folder
+}
+
+#[track_caller]
+fn assert_same_data(source: &Server, target: &Server) {
+    for line in ["DEBUG DIGEST", "PEXPIRETIME ttl", "FCALL f 0"] {
+        assert_eq!(target.conn().ok(line), source.conn().ok(line), "{line}");
+    }
+    assert_eq!(target.conn().ok("FUNCTION LIST").items().len(), 1);
+}
+
+#[test]
+fn a_backup_has_all_data_and_users_and_redis_reads_it() {
+    let (source, target) = (node(), node());
+    let folder = backup_of(&source);
+    assert_fails(&line("backup", &folder, &target), "already has a complete backup");
+    run(&line("restore", &folder, &target));
+    assert_same_data(&source, &target);
+    assert_eq!(target.conn().ok("ACL LIST"), source.conn().ok("ACL LIST"));
+    let file = ["--dir", folder.path().to_str().unwrap(), "--dbfilename", "part-1.rdb"];
+    let redis = Server::redis(&[AT_ONCE, file].concat());
+    wait_until("Redis has loaded the file", || info_number(&mut redis.conn(), "loading") == 0);
+    assert_same_data(&source, &redis);
+}
+
+#[test]
+fn a_backup_of_redis_is_restored() {
+    for is_diskless in ["yes", "no"] {
+        let (source, target) = (Server::redis(&AT_ONCE), node());
+        source.conn().ok(&format!("CONFIG SET repl-diskless-sync {is_diskless}"));
+        run(&line("restore", &backup_of(&source), &target));
+        assert_same_data(&source, &target);
+    }
+}
+
+#[test]
+fn a_damaged_backup_and_an_unfit_target_change_nothing() {
+    let (folder, target) = (backup_of(&node()), node());
+    let (restore, mut conn) = (line("restore", &folder, &target), target.conn());
+    let with = |name: &str, change: &dyn Fn(&mut Vec<u8>), check: &dyn Fn()| {
+        let path = folder.path().join(name);
+        let (intact, mut changed) = (fs::read(&path).unwrap(), fs::read(&path).unwrap());
+        change(&mut changed);
+        fs::write(&path, changed).unwrap();
+        check();
+        fs::write(&path, intact).unwrap();
+    };
+    let replace = |from: &'static str, to: &'static str| {
+        move |text: &mut Vec<u8>| *text = format!("\u{feff}{}", String::from_utf8_lossy(text).replace(from, to)).into()
+    };
+    for name in ["part-1.rdb", "manifest.json"] {
+        let is_refused = || assert_fails(&restore, &format!("{name}: it is damaged"));
+        with(name, &|bytes| bytes.truncate(bytes.len() - 5), &is_refused);
+        with(name, &|bytes| bytes.push(0), &is_refused);
+    }
+    with("part-1.rdb", &|bytes| bytes[4 << 20] ^= 1, &|| assert_fails(&restore, "damaged"));
+    with("manifest.json", &replace("+get", "+del"), &|| assert_fails(&restore, "has been edited"));
+    with("manifest.json", &replace("\n", "\r\n"), &|| drop(run(&format!("{restore} --dry-run"))));
+    assert_fails(&line("restore", &TempDir::new(), &target), "no backup");
+    assert_fails(&line("restore", &folder, &Server::basalt(&["--databases", "2"])), "keys in database 9");
+    conn.ok("CONFIG SET proto-max-bulk-len 2mb");
+    assert_fails(&restore, "Raise proto-max-bulk-len");
+    conn.ok("CONFIG SET proto-max-bulk-len 20mb");
+    conn.ok("SET ttl newer");
+    assert_fails(&restore, "already has 1 keys");
+    assert_eq!((conn.ok("DBSIZE").int(), conn.ok("FUNCTION LIST").items().len()), (1, 0));
+
+    run(&format!("{restore} --merge"));
+    assert_eq!((conn.ok("DBSIZE").int(), conn.ok("GET ttl").text()), (3004, "newer".into()));
+    assert_eq!(conn.ok("ACL USERS").items().len(), 1);
+}
+
+#[test]
+fn both_tools_finish_after_an_interruption() {
+    let (source, target, folder) = (node(), node(), TempDir::new());
+    let (backup, restore, mut conn) =
+        (line("backup", &folder, &source), line("restore", &folder, &target), source.conn());
+    fill(&mut conn);
+    conn.ok("CONFIG SET rdb-key-save-delay 100000");
+    let killed = Tool::start(&backup);
+    wait_until("the download begins", || folder.path().join("part-1.rdb.part").exists());
+    assert_fails(&backup, "another backup is writing");
+    drop(killed);
+    assert_fails(&restore, "unfinished");
+    conn.ok("CONFIG SET rdb-key-save-delay 0");
+    run(&backup);
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+
+    target.conn().ok("ACL SETUSER default -acl|setuser");
+    assert_fails(&restore, "The restore is unfinished");
+    assert_fails(&format!("{restore} --slots 0-99"), "already has");
+    target.conn().ok("DEL hash");
+    assert_fails(&restore, "NOPERM");
+    assert_eq!(target.conn().ok("EXISTS hash").int(), 1);
+    run(&format!("{restore} --merge"));
+    assert_same_data(&source, &target);
+}
