@@ -32,6 +32,13 @@ pub(super) struct Entry {
     pub offsets: Vec<u64>,
 }
 
+impl Entry {
+    /// Whether `name` is the group's name, or its ID in hexadecimal.
+    pub(super) fn is_called(&self, name: &str) -> bool {
+        self.summary.name == name || format!("{:016x}", self.summary.group()) == name
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Directory {
     cluster: u64,

@@ -93,6 +93,8 @@ pub(crate) enum Operation {
     /// Gives up a group that is lost. This group takes its slots.
     Forget {
         name: String,
+        /// The groups whose agreement is not needed, because they are lost too.
+        also_lost: Vec<String>,
         is_forced: bool,
     },
     /// Asks the primary to hand over to this replica.

@@ -39,10 +39,14 @@ impl GroupCluster {
         })
     }
 
-    /// Whether `own` shows that there are other groups, and the directory has none.
+    /// Whether the directory has no other group that could confirm a recovered record.
     pub(super) fn lacks_routes(&self, own: &Assignment) -> bool {
-        (own.slots != Ranges::all() || undecided(own).is_some())
-            && self.directory.summaries().all(|summary| summary.group() == self.group_id())
+        self.may_be_alone(own) || self.directory.summaries().all(|summary| summary.group() == self.group_id())
+    }
+
+    /// Whether `own` is a recovered record of a cluster's only group. Only the operator knows if it has grown since.
+    pub(super) fn may_be_alone(&self, own: &Assignment) -> bool {
+        own.is_unverified && own.slots == Ranges::all() && undecided(own).is_none() && self.others().next().is_none()
     }
 
     /// Gives up the slots that another group has taken, and takes those that no group claims.
@@ -71,7 +75,14 @@ impl GroupCluster {
     /// Returns the assignment that declares a group lost and takes its slots. The error is the reply.
     ///
     /// Only one group accepts, or two could serve the slots: the lost group's partner in a transfer, or else the first.
-    pub(super) fn forget(&self, own: &Assignment, name: &str, is_forced: bool) -> Result<Assignment, String> {
+    /// All remaining groups must agree, because one that is down may have taken the slots already.
+    pub(super) fn forget(
+        &self,
+        own: &Assignment,
+        name: &str,
+        also_lost: &[String],
+        is_forced: bool,
+    ) -> Result<Assignment, String> {
         let lost = self.find_group(name)?;
         let (group, mut up) = (lost.summary.group(), self.others().filter(|entry| !entry.is_down));
         if !lost.is_down {
@@ -97,6 +108,14 @@ impl GroupCluster {
                 let peer = &peer.summary.name;
                 return Err(format!("ERR This group has a transfer with '{peer}'. Start or forget that group first."));
             }
+        }
+        let is_lost = |entry: &Entry| entry.summary.group() == group || also_lost.iter().any(|it| entry.is_called(it));
+        if let Some(absent) = self.others().find(|entry| entry.is_down && !is_lost(entry)) {
+            let absent = &absent.summary.name;
+            return Err(format!(
+                "ERR Group '{absent}' is down, and must agree. Start it. If it is lost too, stop all its members and \
+                 add WITHOUT {absent} before FORCE."
+            ));
         }
         if !up.all(|it| self.directory.agrees_with(it)) {
             return Err(BUSY.into());

@@ -82,7 +82,9 @@ impl GroupCluster {
                 (None, Wait::Verdict { contact, keeps_keys, repeat_ms: 0 })
             }
             _ if !self.is_in_cluster() => return Err("ERR This group is not in a cluster.".into()),
-            Operation::Forget { name, is_forced } => (Some(self.forget(&own, &name, is_forced)?), Wait::Record),
+            Operation::Forget { name, also_lost, is_forced } => {
+                (Some(self.forget(&own, &name, &also_lost, is_forced)?), Wait::Record)
+            }
             _ if own.is_unverified => return Err(format!("CLUSTERDOWN {}", self.problem())),
             Operation::Cancel => (Some(self.cancel(&own)?), Wait::Record),
             _ if own.transfer.is_some() => return Err(BUSY.into()),
@@ -114,7 +116,10 @@ impl GroupCluster {
     }
 
     fn create(&mut self, own: &Assignment) -> Result<Assignment, String> {
-        if self.is_in_cluster() {
+        if self.is_in_cluster() && self.may_be_alone(own) {
+            // The version stays, so any group that has taken slots since this record keeps them.
+            return Ok(Assignment { is_unverified: false, ..own.clone() });
+        } else if self.is_in_cluster() {
             return Err("ERR This group is already in a cluster.".into());
         }
         self.check_members()?;
@@ -140,8 +145,7 @@ impl GroupCluster {
 
     /// Finds another group by its name, or by its ID in hexadecimal.
     pub(super) fn find_group(&self, name: &str) -> Result<&Entry, String> {
-        let mut found =
-            self.others().filter(|it| it.summary.name == name || format!("{:016x}", it.summary.group()) == name);
+        let mut found = self.others().filter(|it| it.is_called(name));
         match (found.next(), found.next()) {
             (Some(entry), None) => Ok(entry),
             (Some(_), Some(_)) => Err(format!("ERR Two groups are named '{name}'. Use the ID from INFO cluster.")),

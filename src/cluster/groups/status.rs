@@ -57,7 +57,11 @@ impl GroupCluster {
         let down: Vec<&str> = self.others().filter(|entry| entry.is_down).map(|entry| &*entry.summary.name).collect();
         let mut names = BTreeSet::from([&self.settings.name]);
         let unknown = usize::from(SLOTS) - self.routing.owners.values().map(|slots| slots.len()).sum::<usize>();
-        if own.is_unverified && self.lacks_routes(&own) {
+        if self.may_be_alone(&own) {
+            "This recovered group knows no other group. Start the others. If there are none then send it CLUSTER \
+             GROUPS CREATE."
+                .into()
+        } else if own.is_unverified && self.lacks_routes(&own) {
             "This recovered group knows no other group. If this lasts then send it CLUSTER GROUPS JOIN.".into()
         } else if own.is_unverified {
             let awaited = self.awaited_group().map(|entry| format!(" It waits for '{}'.", entry.summary.name));

@@ -1,6 +1,6 @@
 //! Parses the CLUSTER subcommands that change a cluster of groups, and refuses those that would bypass the records.
 
-use super::{GroupCluster, Operation};
+use super::{GroupCluster, MAX_GROUPS, Operation};
 use crate::cluster::migration::requests::{migrate_slots, parse_slot_pairs};
 use crate::commands::options::member_address;
 use crate::commands::{Error, clipped};
@@ -51,7 +51,9 @@ fn parse_groups(args: &Args<'_>) -> Result<Operation, Error> {
         ("create", 3) => Operation::Create,
         ("leave", 3) => Operation::Leave,
         ("cancel", 3) => Operation::Cancel,
-        ("forget", 4) => Operation::Forget { name: word(3), is_forced: has_option },
+        ("forget", end) if end == 4 || (6..=5 + MAX_GROUPS).contains(&end) && args.is(4, "without") => {
+            Operation::Forget { name: word(3), also_lost: (5..end).map(word).collect(), is_forced: has_option }
+        }
         ("join", 4) => Operation::Join { contact: member_address(args.get(3))?, keeps_keys: has_option },
         ("move", end @ 6..) if end.is_multiple_of(2) => Operation::Move {
             target: word(3),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::Cluster;
 use super::node::PAUSE_TIMEOUT_MS;
-use super::operator::{forget, join, move_to};
+use super::operator::{forget_without, join, move_to};
 use super::transfers::{KEY, SOURCE, STAGES, TARGET};
 use super::{name, places, slots_of};
 use crate::cluster::groups::directory::{Directory, MAX_ENTRIES};
@@ -71,7 +71,7 @@ fn a_record_names_only_the_latest_forgotten_groups() {
     let machine = primary(&mut cluster);
     (1..=MAX_FORGOTTEN + 1).for_each(|group| _ = machine.directory.learn(phantom(machine, group, false)));
     check_takes(&mut cluster, SILENCE_MS, |cluster| primary(cluster).others().all(|entry| entry.is_down));
-    (1..=MAX_FORGOTTEN + 1).for_each(|group| cluster.carry_out(0, forget(group)));
+    (1..=MAX_FORGOTTEN + 1).for_each(|group| cluster.carry_out(0, forget_without(group, 1..=MAX_FORGOTTEN + 1)));
     assert_eq!(cluster.records[0].forgotten, (2..).take(MAX_FORGOTTEN).collect::<Vec<_>>());
 }
 

@@ -1,7 +1,7 @@
 //! Directed histories of GROUP RECOVER FORCE and CLUSTER GROUPS FORGET.
 
 use super::cluster::Cluster;
-use super::operator::{forget, join, move_to};
+use super::operator::{forget, forget_without, join, move_to};
 use super::transfers::{KEY, SOURCE, STAGES, TARGET};
 use super::{name, slots_of};
 use crate::cluster::groups::{Operation, SILENCE_MS};
@@ -99,7 +99,7 @@ fn a_source_is_not_forgotten_before_its_lost_target() {
     [SOURCE, TARGET].into_iter().for_each(|group| cluster.lose(group));
     cluster.run_for(A_WHILE_MS);
     cluster.check_refusal(2, forget(SOURCE), "forget it first");
-    assert_eq!(cluster.ask(2, forget(TARGET)), Ok(()));
+    assert_eq!(cluster.ask(2, forget_without(TARGET, [SOURCE])), Ok(()));
     cluster.carry_out(2, forget(SOURCE));
     assert_eq!(cluster.server(KEY), Some(2));
 }
@@ -138,7 +138,7 @@ fn a_group_forgets_its_lost_partner_before_any_other() {
     [TARGET, 2].into_iter().for_each(|group| cluster.lose(group));
     cluster.run_for(A_WHILE_MS);
     cluster.check_refusal(SOURCE, forget(2), "a transfer with 'g1'");
-    assert_eq!(cluster.ask(SOURCE, forget(TARGET)), Ok(()));
+    assert_eq!(cluster.ask(SOURCE, forget_without(TARGET, [2])), Ok(()));
     cluster.carry_out(SOURCE, forget(2));
 }
 
@@ -148,7 +148,7 @@ fn a_forgotten_group_that_returns_stops_serving() {
     cluster.check_refusal(0, forget(2), "is up");
     cluster.lose(2);
     cluster.run_for(A_WHILE_MS);
-    cluster.check_refusal(0, Operation::Forget { name: name(2), is_forced: false }, "add FORCE");
+    cluster.check_refusal(0, Operation::Forget { name: name(2), also_lost: Vec::new(), is_forced: false }, "add FORCE");
     cluster.carry_out(0, forget(2));
     cluster.mend();
     cluster.run_for(A_WHILE_MS);
@@ -166,4 +166,41 @@ fn only_one_group_takes_the_slots_of_a_lost_one() {
     assert_eq!(first.and_then(|place| cluster.reply(place)), Ok(()));
     cluster.settle();
     assert_eq!(cluster.server(2), Some(0));
+}
+
+#[test]
+fn groups_that_cannot_reach_each_other_forget_no_third() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.lose(2);
+    cluster.separate(0, 1);
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(0, forget(2), "'g1' is down, and must agree");
+    cluster.check_refusal(1, forget(2), "'g0' is down, and must agree");
+}
+
+#[test]
+fn a_group_that_is_recovered_from_when_it_was_alone_takes_no_slot_back() {
+    let mut cluster = Cluster::apart(1, 2, Persistence::Always, None);
+    cluster.carry_out(0, Operation::Create);
+    let backup = cluster.back_up(0);
+    cluster.carry_out(1, join((0, 0)));
+    cluster.carry_out(0, move_to(1, slots_of(1)));
+    cluster.isolate(0);
+    cluster.recover_from(0, &backup);
+    cluster.run_for(A_WHILE_MS);
+    cluster.mend();
+    cluster.settle();
+    assert_eq!([cluster.server(0), cluster.server(1)], [Some(0), Some(1)]);
+}
+
+#[test]
+fn the_operator_confirms_that_a_recovered_group_is_alone() {
+    let mut cluster = Cluster::apart(1, 1, Persistence::Always, None);
+    cluster.carry_out(0, Operation::Create);
+    let version = cluster.records[0].version;
+    cluster.recover_from(0, &cluster.back_up(0));
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(0, Operation::Leave, "CLUSTER GROUPS CREATE");
+    cluster.carry_out(0, Operation::Create);
+    assert_eq!((cluster.server(0), cluster.records[0].version), (Some(0), version));
 }

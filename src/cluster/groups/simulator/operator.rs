@@ -19,7 +19,11 @@ pub(super) fn move_to(target: usize, slots: Ranges) -> Operation {
 }
 
 pub(super) fn forget(group: usize) -> Operation {
-    Operation::Forget { name: name(group), is_forced: true }
+    forget_without(group, [])
+}
+
+pub(super) fn forget_without(group: usize, also_lost: impl IntoIterator<Item = usize>) -> Operation {
+    Operation::Forget { name: name(group), also_lost: also_lost.into_iter().map(name).collect(), is_forced: true }
 }
 
 impl Cluster {
