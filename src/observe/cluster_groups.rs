@@ -41,6 +41,8 @@ pub(crate) struct GroupRow {
     pub epoch: u64,
     /// Grows with every change of the group's slots or transfer.
     pub serial: u64,
+    /// The version of its claim to the slots.
+    pub version: u64,
     pub addresses: Vec<String>,
     pub members_up: usize,
     pub slots: Ranges,
@@ -108,13 +110,14 @@ impl ClusterStatus {
 
 impl GroupRow {
     fn fields(&self) -> String {
-        let GroupRow { name, id, state, primary, epoch, serial, addresses, members_up, slots, transfer } = self;
+        let GroupRow { name, id, state, primary, epoch, serial, version, addresses, members_up, slots, transfer } =
+            self;
         let none = TransferRow { stage: "none", peer: String::new(), slots: Ranges::default() };
         let TransferRow { stage, peer, slots: moving } = transfer.as_ref().unwrap_or(&none);
         format!(
             "name={name},id={id:016x},state={state},primary={primary},epoch={epoch},serial={serial},members={},\
              members_up={members_up},addresses={},slots={},ranges={},transfer={stage},transfer_peer={peer},\
-             transfer_slots={},transfer_ranges={}",
+             transfer_slots={},transfer_ranges={},version={version}",
             addresses.len(),
             addresses.join(";"),
             slots.len(),
@@ -140,6 +143,7 @@ pub(crate) mod examples {
             primary: format!("{name}:1"),
             epoch: 2,
             serial: 5,
+            version: 1,
             addresses: (1..=3).map(|port| format!("{name}:{port}")).collect(),
             members_up: 3,
             slots: ranges(slots),

@@ -45,8 +45,8 @@ pub(super) fn command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Give each slot to the group that has its keys"),
             group_cluster::replace_lost_flag(),
-            group_cluster::dry_run_flag(),
         ])
+        .args(group_cluster::plan_flags())
 }
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {

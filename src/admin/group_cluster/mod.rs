@@ -6,6 +6,7 @@
 //! - The groups decide what is safe. A stale plan can only be refused.
 
 mod admission;
+mod memory;
 mod nodes;
 mod plan;
 mod replacement;
@@ -21,17 +22,25 @@ use super::client::{Address, NODE_PORT, Options, refusal, retry};
 use crate::base::sys;
 use crate::slots::SLOTS;
 use admission::Admission;
+use memory::Weights;
 use nodes::Nodes;
 use plan::{Layout, Move};
 pub(super) use view::View;
 
-pub(super) fn dry_run_flag() -> Arg {
-    Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue).help("Check the groups, print the plan, and stop")
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+pub(super) fn plan_flags() -> [Arg; 2] {
+    [
+        flag("dry-run", "Check the groups, print the plan, and stop"),
+        flag("ignore-memory", "Begin even if the keys do not fit by the plan's estimate"),
+    ]
 }
 
 pub(super) fn replace_lost_flag() -> Arg {
     let help = "Give an empty group the slots, without the keys, of the group whose name and addresses it has taken";
-    Arg::new("replace-lost").long("replace-lost").action(ArgAction::SetTrue).help(help)
+    flag("replace-lost", help)
 }
 
 fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
@@ -42,7 +51,8 @@ fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
         .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
         .args(subject.map(|subject| subject.required(true)))
         .arg(Arg::new("node").value_name("CLUSTER-NODE").required(true).help("HOST[:PORT] of any node of the cluster"))
-        .args([dry_run_flag(), wait.default_value("300").help("Fail after this time without progress")])
+        .args(plan_flags())
+        .arg(wait.default_value("300").help("Fail after this time without progress"))
 }
 
 pub(super) fn add_command() -> Command {
@@ -62,6 +72,7 @@ pub(super) fn remove_command() -> Command {
 
 pub(super) fn rebalance_command() -> Command {
     command("rebalance", "Gives all groups of a cluster the same number of slots.", None)
+        .arg(flag("by-memory", "Give them about the same amount of data instead"))
 }
 
 /// `basalt create-cluster` for members of groups. `replicas` is `None` unless the operator has given it.
@@ -77,10 +88,10 @@ pub(super) fn create(matches: &ArgMatches, addresses: &[Address], replicas: Opti
         return tool.conclude("");
     }
     let mut groups = tool.retry(|nodes| nodes.survey(&listed))?;
-    let is_listed = |index: usize| index < listed.len();
-    if keeps_keys || Layout::of(&groups).is_growing(is_listed) {
+    if keeps_keys || Layout::of(&groups).is_growing(|index| index < listed.len()) {
         groups = tool.await_transfers(&groups)?;
     }
+    let may_grow = |index: usize| index < listed.len() && !groups[index].may_be_draining();
     let admission = tool.retry(|nodes| Admission::check(nodes, &groups, keeps_keys))?;
     let mut layout = admission.layout(&groups);
     let mut moves = Vec::new();
@@ -88,8 +99,8 @@ pub(super) fn create(matches: &ArgMatches, addresses: &[Address], replicas: Opti
         let used = tool.retry(|nodes| groups.iter().map(|it| nodes.used_slots(it)).collect::<io::Result<Vec<_>>>())?;
         moves = layout.follow_keys(&used).map_err(refusal)?;
     }
-    if layout.is_growing(is_listed) {
-        moves.extend(layout.fill(is_listed));
+    if layout.is_growing(may_grow) {
+        moves.extend(layout.fill(may_grow));
     }
     tool.carry_out(&groups, &admission, &moves)?;
     let advice = if layout.is_even() { "" } else { ". Their shares differ: 'basalt rebalance' evens them out" };
@@ -116,8 +127,12 @@ pub(super) fn rebalance(matches: &ArgMatches) -> io::Result<()> {
     let seed = tool.cluster_node(matches)?;
     let groups = tool.await_transfers(&[seed])?;
     let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
-    tool.carry_out(&groups, &admission, &Layout::of(&groups).fill(|_| true))?;
-    tool.conclude(&format!("The slots are divided evenly among {} groups", groups.len()))
+    let (moves, subject) = match matches.get_flag("by-memory") {
+        true => (Layout::of(&groups).level(&tool.retry(|nodes| nodes.weigh(&groups))?), "data is"),
+        false => (Layout::of(&groups).fill(|_| true), "slots are"),
+    };
+    tool.carry_out(&groups, &admission, &moves)?;
+    tool.conclude(&format!("The {subject} divided evenly among {} groups", groups.len()))
 }
 
 pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
@@ -177,6 +192,7 @@ struct Tool {
     /// How long a step may make no progress.
     wait: Duration,
     is_dry_run: bool,
+    ignores_memory: bool,
 }
 
 impl Tool {
@@ -187,6 +203,7 @@ impl Tool {
             nodes: Nodes::new(Options::of(matches)?),
             wait: Duration::from_secs(matches.get_one::<u16>("wait").copied().unwrap_or_default().into()),
             is_dry_run: matches.get_flag("dry-run"),
+            ignores_memory: matches.get_flag("ignore-memory"),
         })
     }
 
@@ -250,14 +267,30 @@ impl Tool {
         let mut steps = admission.describe(groups);
         steps.extend(moves.iter().map(|it| format!("move {}", it.describe(groups))));
         steps.iter().try_for_each(|step| writeln!(io::stdout(), "Plan: {step}"))?;
+        let weights = self.check_memory(groups, moves)?;
         if self.is_dry_run || steps.is_empty() {
             return Ok(());
         }
         self.retry(|nodes| admission.carry_out(nodes, groups))?;
         for stage in moves.chunk_by(|a, b| a.keeps_keys == b.keeps_keys) {
-            transfers::run(&mut self.nodes, groups, stage, self.wait)?;
+            transfers::run(&mut self.nodes, groups, stage, &weights, self.wait)?;
         }
         transfers::await_agreement(&mut self.nodes, groups, self.wait)
+    }
+
+    /// Prints each group's memory before and after the moves, and refuses those that cannot fit.
+    fn check_memory(&mut self, groups: &[View], moves: &[Move]) -> io::Result<Weights> {
+        if moves.is_empty() || !groups.iter().any(View::has_keys) {
+            return Ok(Weights::new());
+        }
+        let (weights, mut fits) = (self.retry(|nodes| nodes.weigh(groups))?, true);
+        for forecast in (0..groups.len()).map(|group| weights.forecast(groups, group, moves)) {
+            fits &= forecast.is_ok() || self.ignores_memory;
+            let (Ok(text) | Err(text)) = forecast;
+            writeln!(io::stdout(), "Memory: {text}")?;
+        }
+        let advice = "The keys do not fit, so no slot has moved. Raise maxmemory, or add --ignore-memory to try anyway";
+        if fits { Ok(weights) } else { Err(refusal(advice)) }
     }
 
     fn conclude(&self, result: &str) -> io::Result<()> {

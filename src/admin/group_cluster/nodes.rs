@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use super::memory::Weights;
 use super::view::{INFO_COMMAND, Row, View};
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, refusal};
 use crate::cluster::groups::{REQUEST_TIMEOUT_MS, UNCONFIRMED};
@@ -113,13 +114,31 @@ impl Nodes {
 
     /// Returns the slots in which a group has keys, whether or not it owns them.
     pub(super) fn used_slots(&mut self, group: &View) -> io::Result<Ranges> {
-        let (primary, mut used) = (self.refresh(group)?, Ranges::default());
+        let mut used = Ranges::default();
+        self.key_counts(group)?.into_iter().for_each(|(slot, _)| used.insert(slot));
+        Ok(used)
+    }
+
+    pub(super) fn weigh(&mut self, groups: &[View]) -> io::Result<Weights> {
+        let mut weights = Weights::new();
+        for group in groups {
+            weights.add(group, &self.key_counts(group)?);
+        }
+        Ok(weights)
+    }
+
+    fn key_counts(&mut self, group: &View) -> io::Result<Vec<(u16, u64)>> {
+        let (primary, mut used) = (self.refresh(group)?, Vec::new());
         for first in (0..SLOTS).step_by(SLOTS_PER_PIPELINE.into()).filter(|_| primary.has_keys()) {
             let slots = first..first + SLOTS_PER_PIPELINE;
             let lines: Vec<String> = slots.clone().map(|slot| format!("CLUSTER COUNTKEYSINSLOT {slot}")).collect();
             let counts: Vec<Reply> =
                 self.with(&primary.address, |client| client.pipeline(&lines)?.into_iter().map(accepted).collect())?;
-            slots.zip(counts).filter(|(_, count)| *count != Reply::Int(0)).for_each(|(slot, _)| used.insert(slot));
+            for (slot, count) in slots.zip(counts) {
+                if let Reply::Int(count @ 1..) = count {
+                    used.push((slot, count as u64));
+                }
+            }
         }
         Ok(used)
     }

@@ -1,14 +1,19 @@
 //! Decides which slots move where. Groups are given by their index. Does no I/O.
 //!
 //! Invariants
-//! - In one plan a slot moves at most once, and two groups have at most one transfer. Any order of them works.
+//! - In one plan a slot moves at most once, and two groups have at most one move. Any order of them works.
 //! - A group either gives or receives, so no fewer slots could move.
 
+use super::memory::Weights;
 use super::view::View;
 use crate::cluster::groups::MAX_RANGES;
 use crate::slots::{Ranges, SLOTS};
 
 const ALL_SLOTS: usize = SLOTS as usize;
+/// A group counts as level within this fraction of the mean weight.
+const LEVEL_PRECISION: u64 = 200;
+/// Each slot that is too heavy to move splits a range. This limits the ranges of one move.
+const MAX_LEVEL_RANGES: usize = 16;
 
 pub(super) struct Move {
     pub from: usize,
@@ -79,6 +84,30 @@ impl Layout {
             (counts[from], counts[to]) = (counts[from] - 1, counts[to] + 1);
         }
         self.resize(&counts)
+    }
+
+    /// Moves slots from the groups with more than the mean weight to those with less.
+    pub(super) fn level(&mut self, weights: &Weights) -> Vec<Move> {
+        let (mean, order) = (weights.of(&Ranges::all()) / self.slots.len() as u64, self.by_name());
+        let mut loads: Vec<u64> = self.slots.iter().map(|slots| weights.of(slots)).collect();
+        let mut moves = Vec::new();
+        for (&from, &to) in order.iter().flat_map(|from| order.iter().map(move |to| (from, to))) {
+            let mut room = loads[from].saturating_sub(mean).min(mean.saturating_sub(loads[to]));
+            let (mut slots, least) = (Ranges::default(), mean / LEVEL_PRECISION);
+            for slot in self.slots[from].iter() {
+                if room <= least || slots.pairs().len() > MAX_LEVEL_RANGES {
+                    break;
+                } else if weights.of_slot(slot) <= room {
+                    room -= weights.of_slot(slot);
+                    slots.insert(slot);
+                }
+            }
+            if let moved @ 1.. = weights.of(&slots) {
+                (loads[from], loads[to]) = (loads[from] - moved, loads[to] + moved);
+                self.apply(&mut moves, Move { from, to, slots, keeps_keys: false });
+            }
+        }
+        moves
     }
 
     /// Gives all slots of a group to the smallest other groups.

@@ -4,12 +4,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
+use super::memory::Weights;
 use super::nodes::Nodes;
 use super::plan::Move;
 use super::view::View;
 use crate::admin::client::{is_final, refusal};
 use crate::admin::progress::Progress;
 use crate::cluster::groups::CANCELLED;
+use crate::slots::Ranges;
 
 /// How often a transfer may fail without a failover in between. Each attempt may copy all keys again.
 const MAX_FAILURES: u32 = 3;
@@ -24,6 +26,9 @@ enum Stage {
 
 struct Task<'a> {
     planned: &'a Move,
+    weights: &'a Weights,
+    /// The slots that the target lacks. A target without room gets them in several transfers.
+    rest: Ranges,
     stage: Stage,
     failures: u32,
     /// The epochs of both groups at the last failure.
@@ -46,8 +51,21 @@ fn check_idle(group: &View) -> io::Result<()> {
 }
 
 /// Returns once every target owns its slots.
-pub(super) fn run(nodes: &mut Nodes, groups: &[View], moves: &[Move], wait: Duration) -> io::Result<()> {
-    let task = |planned| Task { planned, stage: Stage::Due(Instant::now()), failures: 0, epochs: [0; 2] };
+pub(super) fn run<'a>(
+    nodes: &mut Nodes,
+    groups: &[View],
+    moves: &'a [Move],
+    weights: &'a Weights,
+    wait: Duration,
+) -> io::Result<()> {
+    let task = |planned: &'a Move| Task {
+        planned,
+        weights,
+        rest: planned.slots.clone(),
+        stage: Stage::Due(Instant::now()),
+        failures: 0,
+        epochs: [0; 2],
+    };
     let (mut tasks, mut groups) = (moves.iter().map(task).collect::<Vec<_>>(), groups.to_vec());
     let total = moves.iter().map(|it| it.slots.len()).sum();
     Progress::watch(wait, |progress| {
@@ -81,7 +99,11 @@ impl Task<'_> {
         groups[from] = nodes.refresh(&groups[from])?;
         groups[to] = nodes.refresh(&groups[to])?;
         let (source, target) = (&groups[from], &groups[to]);
-        if target.is_in_cluster() && slots.without(&target.own.slots).is_empty() {
+        let rest = if target.is_in_cluster() { slots.without(&target.own.slots) } else { slots.clone() };
+        if rest != self.rest {
+            (self.rest, self.stage, self.failures) = (rest, Stage::Due(Instant::now()), 0);
+        }
+        if self.rest.is_empty() {
             self.stage = Stage::Done;
             return progress.report(&format!("Moved {}", self.planned.describe(groups)));
         }
@@ -115,8 +137,11 @@ impl Task<'_> {
     }
 
     fn command(&self, target: &View) -> String {
-        let ranges: Vec<_> = self.planned.slots.pairs().iter().map(|(first, last)| format!("{first} {last}")).collect();
-        let option = if self.planned.keeps_keys { " KEEPKEYS" } else { "" };
+        let (slots, option) = match self.planned.keeps_keys {
+            true => (self.rest.clone(), " KEEPKEYS"),
+            false => (self.weights.next_transfer(&self.rest, &target.memory), ""),
+        };
+        let ranges: Vec<_> = slots.pairs().iter().map(|(first, last)| format!("{first} {last}")).collect();
         format!("CLUSTER GROUPS MOVE {} {}{option}", target.own.id, ranges.join(" "))
     }
 
@@ -135,11 +160,8 @@ impl Task<'_> {
     }
 
     fn moved_slots(&self, groups: &[View]) -> usize {
-        match self.stage {
-            Stage::Due(_) => 0,
-            Stage::Running(_) => copied_slots(&groups[self.planned.from]).unwrap_or(0),
-            Stage::Done => self.planned.slots.len(),
-        }
+        let copied = copied_slots(&groups[self.planned.from]).filter(|_| matches!(self.stage, Stage::Running(_)));
+        self.planned.slots.len() - self.rest.len() + copied.unwrap_or(0)
     }
 }
 

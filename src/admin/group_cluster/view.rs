@@ -2,11 +2,12 @@
 
 use std::io;
 
+use super::memory::Memory;
 use crate::admin::client::{Info, part, refusal};
 use crate::observe::cluster_groups::receives_gossip;
-use crate::slots::Ranges;
+use crate::slots::{Ranges, SLOTS};
 
-pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace";
+pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace memory";
 
 #[derive(Clone)]
 pub(in crate::admin) struct View {
@@ -19,6 +20,8 @@ pub(in crate::admin) struct View {
     pub problem: String,
     pub members: Vec<Member>,
     pub keys: u64,
+    pub expiring_keys: u64,
+    pub memory: Memory,
     pub cluster_id: String,
     /// The value of `cluster_groups_state`.
     pub standing: String,
@@ -43,6 +46,8 @@ pub(in crate::admin) struct Row {
     pub is_down: bool,
     pub epoch: u64,
     pub serial: u64,
+    /// The group that has gained slots last has the highest. It is 0 until a group gains any, and on older nodes.
+    pub version: u64,
     pub addresses: Vec<String>,
     pub primary: String,
     pub slots: Ranges,
@@ -63,6 +68,7 @@ impl Row {
             is_down: part(line, "state")? == "down",
             epoch: part(line, "epoch")?.parse().ok()?,
             serial: part(line, "serial")?.parse().ok()?,
+            version: part(line, "version").map_or(Ok(0), str::parse).ok()?,
             addresses: part(line, "addresses")?.split_terminator(';').map(Into::into).collect(),
             primary: part(line, "primary")?.into(),
             slots: ranges("ranges")?,
@@ -99,6 +105,8 @@ impl View {
             own: rows.iter().find(is_own).cloned().unwrap_or_default(),
             primary: text("group_primary"),
             keys: info.sum_over_databases("keys"),
+            expiring_keys: info.sum_over_databases("expires"),
+            memory: Memory::of(info),
             cluster_id: text("cluster_groups_id"),
             standing: text("cluster_groups_state"),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
@@ -121,6 +129,13 @@ impl View {
 
     pub(super) fn is_busy(&self) -> bool {
         self.own.transfer.is_some()
+    }
+
+    /// Whether the group has had slots, and is not the one into which the cluster is growing.
+    pub(super) fn may_be_draining(&self) -> bool {
+        let Row { version, slots, .. } = &self.own;
+        let is_small = slots.len() < usize::from(SLOTS) / self.rows.len().max(1);
+        *version > 0 && (slots.is_empty() || is_small && self.rows.iter().any(|row| row.version > *version))
     }
 
     pub(super) fn is_same_group(&self, other: &View) -> bool {

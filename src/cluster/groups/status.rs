@@ -104,6 +104,7 @@ impl GroupCluster {
             primary: summary.primary.clone(),
             epoch: summary.stamp.epoch,
             serial: assignment.serial,
+            version: assignment.version,
             addresses: summary.addresses().cloned().collect(),
             members_up: summary.members.iter().filter(|member| member.has_data).count(),
             slots: self.routing.owners.get(&summary.group()).cloned().unwrap_or_default(),

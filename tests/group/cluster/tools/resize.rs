@@ -1,7 +1,7 @@
 //! `basalt add-group`, `remove-group` and `rebalance`.
 
 use super::{PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
-use crate::common::{Rng, ok, wait_until};
+use crate::common::{Rng, data_bytes, ok, slot_of, wait_until};
 use crate::support::Cluster;
 
 /// Makes the transfers of a group's current primary stop before the slots close.
@@ -100,7 +100,8 @@ fn a_cancellation_a_full_target_and_a_dead_group_are_explained() {
     hold(&cluster, 1, false);
 
     cluster[0].set_on_all("maxmemory", "1");
-    let output = Tool::start(&remove).finish(1);
+    assert_fails(&remove, "The keys do not fit");
+    let output = Tool::start(&format!("{remove} --ignore-memory")).finish(1);
     assert_says(output.split_once("has failed 3 times").expect(&output).1, "OOM");
     cluster[0].set_on_all("maxmemory", "0");
     count_to(&cluster, 2);
@@ -108,4 +109,46 @@ fn a_cancellation_a_full_target_and_a_dead_group_are_explained() {
     (0..3).for_each(|member| cluster[1][member].kill());
     assert_fails(&remove, "CLUSTER GROUPS FORGET g1 FORCE");
     assert_eq!(cluster.field(0, "slots"), "8192");
+}
+
+/// Writes values of 4000 bytes to a group's own slots.
+fn fill(cluster: &Cluster, group: usize, count: usize) -> Vec<String> {
+    let (mut conn, mut rng, slots) = (cluster.conn(group), Rng::new(1), cluster.share(group));
+    let keys = (0..).map(|number| format!("key{number}")).filter(|key| slots.contains(&slot_of(key.as_bytes())));
+    let keys: Vec<String> = keys.take(count).collect();
+    keys.iter().for_each(|key| conn.send(&[b"SET", key.as_bytes(), &rng.bytes(4000)]).unwrap());
+    keys.iter().for_each(|_| assert_eq!(conn.read().unwrap(), ok()));
+    keys
+}
+
+#[test]
+fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
+    let cluster = Cluster::start(2, &[PATIENT, ("maxmemory-policy", "allkeys-lfu"), ("lfu-log-factor", "0")]);
+    let (keys, mut conn) = (fill(&cluster, 0, 1500), cluster.conn(0));
+    fill(&cluster, 1, 1700);
+    let hot = &keys[..40];
+    hot.iter().cycle().take(20 * hot.len()).for_each(|key| drop(conn.ok(&format!("GET {key}"))));
+    cluster[0].set_on_all("maxmemory", &data_bytes(&mut conn).to_string());
+    assert_says(&run(&format!("remove-group g1 {}", cluster[0][0].address)), "so it will evict about");
+    hot.iter().for_each(|key| assert_eq!(conn.ok(&format!("EXISTS {key}")).int(), 1, "{key}"));
+}
+
+#[test]
+fn rebalance_can_weigh_by_memory() {
+    let cluster = Cluster::start(2, &[PATIENT]);
+    fill(&cluster, 0, 1000);
+    run(&format!("rebalance --by-memory {}", cluster[0][0].address));
+    let keys = [0, 1].map(|group| cluster.conn(group).ok("DBSIZE").int());
+    assert!(keys[0] + keys[1] == 1000 && keys[0].abs_diff(keys[1]) < 20, "{keys:?}");
+}
+
+#[test]
+fn create_cluster_does_not_refill_a_group_that_is_being_drained() {
+    let cluster = Cluster::start(3, &[PATIENT]);
+    let (first, last) = cluster.share(2).into_inner();
+    let middle = first + 8192 - cluster.share(0).len() as u16;
+    for (target, slots) in [(0, first..=middle - 1), (1, middle..=last)] {
+        cluster.move_slots(2, target, slots);
+        assert!(!run(&create_line(&cluster, "")).contains("Plan"));
+    }
 }

@@ -1,0 +1,117 @@
+//! Estimates the memory that slots take, from each group's memory and its number of keys per slot. Does no I/O.
+
+use super::plan::Move;
+use super::view::View;
+use crate::admin::client::Info;
+use crate::observe::info::bytes_to_human;
+use crate::slots::{Ranges, SLOTS};
+
+/// The share of a full target's `maxmemory` that one transfer brings. The target cannot evict those keys until the
+/// transfer ends, so it evicts that much of its own.
+const TRANSFER_PERCENT: u64 = 3;
+
+/// A primary's memory, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(in crate::admin) struct Memory {
+    /// What counts towards the limit, and the part of it that holds keys.
+    used: u64,
+    data: u64,
+    limit: Option<u64>,
+    eviction: Eviction,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Eviction {
+    #[default]
+    None,
+    Expiring,
+    All,
+}
+
+impl Memory {
+    pub(super) fn of(info: &Info) -> Memory {
+        let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+        Memory {
+            used,
+            data: used.saturating_sub(info.number("used_memory_startup")),
+            limit: Some(info.number("maxmemory")).filter(|limit| *limit > 0),
+            eviction: match info.get("maxmemory_policy").and_then(|policy| policy.split('-').next()) {
+                Some("allkeys") => Eviction::All,
+                Some("volatile") => Eviction::Expiring,
+                _ => Eviction::None,
+            },
+        }
+    }
+
+    /// Returns the most that one transfer to this primary should bring.
+    fn transfer_bytes(&self) -> u64 {
+        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.used).max(limit / 100 * TRANSFER_PERCENT))
+    }
+}
+
+fn share(bytes: u64, part: u64, whole: u64) -> u64 {
+    (u128::from(bytes) * u128::from(part.min(whole))).checked_div(whole.into()).unwrap_or(0) as u64
+}
+
+/// The bytes of each slot.
+pub(super) struct Weights(Vec<u64>);
+
+impl Weights {
+    pub(super) fn new() -> Weights {
+        Weights(vec![0; SLOTS.into()])
+    }
+
+    /// Divides a group's data among the slots in which it has keys.
+    pub(super) fn add(&mut self, group: &View, key_counts: &[(u16, u64)]) {
+        let keys = key_counts.iter().map(|(_, count)| count).sum();
+        for (slot, count) in key_counts {
+            self.0[usize::from(*slot)] += share(group.memory.data, *count, keys);
+        }
+    }
+
+    pub(super) fn of_slot(&self, slot: u16) -> u64 {
+        self.0[usize::from(slot)]
+    }
+
+    pub(super) fn of(&self, slots: &Ranges) -> u64 {
+        slots.iter().map(|slot| self.of_slot(slot)).sum()
+    }
+
+    /// Returns the first of `slots` that make one transfer to `target`. They include at least one with keys.
+    pub(super) fn next_transfer(&self, slots: &Ranges, target: &Memory) -> Ranges {
+        let mut bytes = 0;
+        let end = slots.iter().find(|slot| {
+            let (before, weight) = (bytes, self.of_slot(*slot));
+            bytes += weight;
+            before > 0 && weight > 0 && bytes > target.transfer_bytes()
+        });
+        slots.within(&(0..end.unwrap_or(SLOTS)))
+    }
+
+    /// Describes a group's memory before and after the moves. The error is such a text for keys that cannot fit.
+    pub(super) fn forecast(&self, groups: &[View], index: usize, moves: &[Move]) -> Result<String, String> {
+        let View { name, memory, .. } = &groups[index];
+        let evictable = |bytes: u64, source: &View| match memory.eviction {
+            Eviction::None => 0,
+            Eviction::Expiring => share(bytes, source.expiring_keys, source.keys),
+            Eviction::All => bytes,
+        };
+        let (mut after, mut spare) = (memory.used, evictable(memory.data, &groups[index]));
+        for Move { from, to, slots, .. } in moves.iter().filter(|it| !it.keeps_keys) {
+            if *to == index {
+                after += self.of(slots);
+                spare += evictable(self.of(slots), &groups[*from]);
+            } else if *from == index {
+                after = after.saturating_sub(self.of(slots));
+            }
+        }
+        let text = format!("'{name}' goes from {} to about {}", bytes_to_human(memory.used), bytes_to_human(after));
+        let Some(limit) = memory.limit else { return Ok(text) };
+        let text = format!("{text}, with a maxmemory of {}", bytes_to_human(limit));
+        match after.saturating_sub(limit.max(memory.used)) {
+            0 => Ok(text),
+            excess if excess <= spare => Ok(format!("{text}, so it will evict about {}", bytes_to_human(excess))),
+            _ => Err(format!("{text}, and cannot evict enough")),
+        }
+    }
+}
