@@ -8,6 +8,11 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}
+  {{- if and .Values.persistence.enabled (hasPrefix "group" .Values.mode) }}
+  {{- /* The volumes outlive a release, and a group's users on them have these passwords. */}}
+  labels: {app: {{ include "basalt.name" . }}}
+  annotations: {{ include "basalt.keep" . }}
+  {{- end }}
 data:
   {{- if not .Values.auth.existingSecret }}
   {{- $quoted := $password | replace "\\" "\\\\" | replace "\"" "\\\"" }}
