@@ -1,5 +1,6 @@
 //! A blocking RESP client for the admin tools, and its command-line connection options.
 
+use std::collections::HashSet;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::AsFd;
@@ -401,15 +402,14 @@ impl Options {
 /// Repeats `attempt` until it succeeds or `wait` has passed, and prints each new reason for waiting. Gives up at once
 /// on `PermissionDenied` and `Unsupported`, which waiting does not cure.
 pub(super) fn retry<T>(wait: Duration, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let (start, mut reason) = (Instant::now(), String::new());
+    let (start, mut reasons) = (Instant::now(), HashSet::new());
     loop {
         let error = match attempt() {
             Err(error) if start.elapsed() < wait && !is_final(&error) => error.to_string(),
             result => return result,
         };
-        if error != reason {
+        if reasons.insert(error.clone()) {
             eprintln!("Waiting: {error}");
-            reason = error;
         }
         thread::sleep(RETRY_PERIOD);
     }

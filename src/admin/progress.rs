@@ -1,5 +1,6 @@
 //! Shows how far a tool has come, and ends a wait in which nothing advances.
 
+use std::collections::HashSet;
 use std::io::{self, IsTerminal, Write};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ impl Progress {
 
     /// Repeats `step` until it succeeds, fails for good, or has not advanced for `wait`.
     pub(super) fn watch<T>(wait: Duration, mut step: impl FnMut(&mut Progress) -> io::Result<T>) -> io::Result<T> {
-        let (mut progress, mut printed) = (Progress::new(), String::new());
+        let (mut progress, mut printed) = (Progress::new(), HashSet::new());
         loop {
             let reason = match step(&mut progress) {
                 Err(error) if !is_final(&error) => error.to_string(),
@@ -45,10 +46,11 @@ impl Progress {
                     "No progress for {} s: {reason}\nRun this command again to finish.",
                     idle.as_secs()
                 )));
-            } else if idle >= QUIET_WAIT && reason != printed {
+            } else if idle >= QUIET_WAIT && printed.insert(reason.clone()) {
                 progress.erase()?;
                 writeln!(io::stderr(), "Waiting: {reason}")?;
-                printed = reason;
+            } else if idle < QUIET_WAIT {
+                printed.clear();
             }
             thread::sleep(if idle < QUIET_WAIT { POLL_PERIOD } else { BAR_PERIOD });
         }

@@ -1,6 +1,6 @@
 //! `basalt backup` and `basalt restore` for one node. The suite `group` has those for groups and clusters.
 
-use crate::common::server::{Server, TempDir};
+use crate::common::server::{Launch, Server, TempDir};
 use crate::common::tool::{Tool, assert_fails, assert_says, run};
 use crate::common::{Conn, Rng, info_number, wait_until};
 use std::fs;
@@ -135,4 +135,18 @@ fn both_tools_finish_after_an_interruption() {
     assert_eq!(target.conn().ok("EXISTS hash").int(), 1);
     run(&format!("{restore} --merge"));
     assert_same_data(&source, &target);
+}
+
+#[test]
+fn a_target_that_restarts_gets_all_keys_again() {
+    let (source, mut target, folder) = (node(), node(), TempDir::new());
+    source.conn().ok("DEBUG POPULATE 300000");
+    run(&line("backup", &folder, &source));
+    let (tool, mut conn) = (Tool::start(&line("restore", &folder, &target)), target.conn());
+    wait_until("keys arrive", || conn.ok("DBSIZE").int() > 2000);
+    target.signal(libc::SIGKILL);
+    target.wait_for_end();
+    let successor = Launch::basalt().port(target.port).start();
+    assert_says(&tool.finish(0), "sent again");
+    assert_eq!(successor.conn().ok("DBSIZE").int(), 300_000);
 }

@@ -17,15 +17,27 @@ const MARK_PREFIX: &str = "basalt_restore_";
 /// Turns an error reply into an error, which is final unless a failover or a move of slots may be its cause.
 pub(super) fn stored(reply: Reply) -> io::Result<()> {
     match reply {
-        Reply::Error(text) if text.starts_with("BUSYKEY") || text.ends_with("already exists") => Ok(()),
-        Reply::Error(text) if ["ERR", "OOM", "MISCONF"].iter().any(|code| text.starts_with(code)) => Err(refusal(text)),
+        Reply::Error(text) if text.starts_with("BUSYKEY") => Ok(()),
+        Reply::Error(text) if text.starts_with("OOM") => Err(refusal(format!("{text} Raise maxmemory."))),
+        Reply::Error(text) if text.starts_with("ERR") || text.starts_with("MISCONF") => Err(refusal(text)),
         reply => accepted(reply).map(drop),
     }
 }
 
-/// Loads a library, unless the node has one of that name.
-pub(super) fn add_library(client: &mut Client, code: &[u8]) -> io::Result<()> {
-    stored(client.request(&[b"FUNCTION", &b"LOAD"[..], code])?)
+/// Loads a library. Returns false if the node already has one of that name.
+fn add_library(client: &mut Client, code: &[u8]) -> io::Result<bool> {
+    match client.request(&[b"FUNCTION", &b"LOAD"[..], code])? {
+        Reply::Error(text) if text.starts_with("ERR Library") && text.ends_with("already exists") => Ok(false),
+        reply => stored(reply).map(|()| true),
+    }
+}
+
+pub(super) fn is_mark(code: &[u8]) -> bool {
+    library_name(code).is_some_and(|name| name.starts_with(MARK_PREFIX.as_bytes()))
+}
+
+pub(super) fn warn_of_mark() -> io::Result<()> {
+    writeln!(io::stderr(), "Warning: a source of this backup had not finished a restore, and may have lacked keys")
 }
 
 #[derive(Default)]
@@ -34,8 +46,8 @@ pub(super) struct Libraries(BTreeMap<Vec<u8>, Vec<u8>>);
 impl Libraries {
     pub(super) fn note(&mut self, code: &[u8]) -> io::Result<()> {
         let name = library_name(code).unwrap_or(code);
-        if name.starts_with(MARK_PREFIX.as_bytes()) {
-            writeln!(io::stderr(), "Warning: this backup was taken during a restore, and may lack keys")?;
+        if is_mark(code) {
+            warn_of_mark()?;
         } else if self.0.entry(name.into()).or_insert_with(|| code.into()) != code {
             let name = name.escape_ascii();
             writeln!(io::stderr(), "Warning: the files differ in library '{name}'. The first file counts")?;
@@ -44,7 +56,12 @@ impl Libraries {
     }
 
     pub(super) fn add_to(&self, client: &mut Client) -> io::Result<()> {
-        self.0.values().try_for_each(|code| add_library(client, code))
+        for (name, code) in &self.0 {
+            if !add_library(client, code)? {
+                writeln!(io::stdout(), "The target already has a library '{}', and keeps it", name.escape_ascii())?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -67,6 +84,7 @@ impl Mark {
     pub(super) fn set(&self, client: &mut Client) -> io::Result<()> {
         let function = format!("function_name = '{}', callback = function() end, flags = {{'no-writes'}}", self.0);
         add_library(client, format!("#!lua name={}\nredis.register_function{{{function}}}", self.0).as_bytes())
+            .map(drop)
     }
 
     pub(super) fn remove(&self, client: &mut Client) -> io::Result<()> {

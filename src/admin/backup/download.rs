@@ -89,6 +89,7 @@ fn store(snapshot: Snapshot, part: &mut Part, draft: &Path, path: &Path, receive
                 received.keys.fetch_add(1, Relaxed);
             }
             Entry::Key(_) => has_other_keys = true,
+            Entry::Library(code) if catalog::is_mark(code) => catalog::warn_of_mark()?,
             Entry::Library(_) => {}
         }
         Ok(())

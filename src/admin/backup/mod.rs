@@ -51,7 +51,7 @@ pub(super) fn backup_command() -> Command {
 pub(super) fn restore_command() -> Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     command("restore", "Loads a backup into an empty node, group or cluster of any size.", "The backup").args([
-        Arg::new("group").long("group").value_name("NAME").help("Restore only the slots that this group has now"),
+        Arg::new("group").long("group").value_name("NAME").help("Restore only this group's slots"),
         Arg::new("slots")
             .long("slots")
             .value_name("FIRST-LAST,...")

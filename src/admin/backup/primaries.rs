@@ -18,7 +18,7 @@ pub(super) struct Node {
     pub options: Options,
     /// The name of its group, or else its address.
     pub name: String,
-    /// Changes whenever acknowledged writes may be lost: the ID of the process, or the name of a group.
+    /// Changes with each restart and election, after which acknowledged writes may be missing.
     pub identity: String,
     /// The slots whose latest values it has. A node outside groups and clusters has all, even as a replica.
     pub slots: Ranges,
@@ -42,7 +42,7 @@ impl Node {
         let mut node = Node {
             options: options.clone(),
             name: group.map_or_else(|| options.address(), Into::into),
-            identity: group.or(info.get("run_id")).unwrap_or_default().into(),
+            identity: format!("{} {}", info.get("run_id").unwrap_or_default(), info.number("group_epoch")),
             slots: Ranges::all(),
             is_replica: info.get("role") != Some("master"),
             keys: info.sum_over_databases("keys"),
@@ -72,8 +72,7 @@ impl Node {
             if !matches!(&*view.standing, "member" | "alone") {
                 return Err(io::Error::other(format!(
                     "group '{}' serves no slots. {}",
-                    self.name,
-                    text("cluster_groups_problem")
+                    self.name, view.cluster_problem
                 )));
             }
             for row in view.rows.into_iter().filter(|row| row.id != view.own.id) {

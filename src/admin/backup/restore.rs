@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 
 use super::catalog::{Libraries, Mark, restore_users};
-use super::download::failure_of;
 use super::manifest::{Manifest, Part};
 use super::primaries::{Deployment, Node};
 use super::scan::{Entry, scan};
@@ -18,11 +17,12 @@ use crate::slots::Ranges;
 
 /// The number of keys between two updates of the progress.
 const PROGRESS_KEYS: usize = 64;
+const MAX_PASSES: usize = 4;
 
 pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     let (folder, mut deployment) = super::start(matches)?;
     let manifest = Manifest::read(&folder)?;
-    let chosen = chosen_slots(matches, &mut deployment)?;
+    let chosen = chosen_slots(matches, &manifest, &mut deployment)?;
     let slots = chosen.clone().unwrap_or_else(Ranges::all);
     let job = Job { mark: Mark::of(&manifest, &slots), folder, manifest, slots, merges: matches.get_flag("merge") };
     let contents = job.inspect()?;
@@ -33,7 +33,7 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
         return writeln!(io::stdout(), "Dry run: the backup is intact, and nothing has changed");
     }
     let mut carry_out = || {
-        job.copy(&contents, &targets, &mut deployment)?;
+        job.copy(&contents, &mut deployment)?;
         // A deployment that has kept some data has newer users than the backup.
         if chosen.is_none() && !job.merges {
             restore_users(&job.manifest, &mut deployment)?;
@@ -44,7 +44,7 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     writeln!(io::stdout(), "The restore is complete")
 }
 
-fn chosen_slots(matches: &ArgMatches, deployment: &mut Deployment) -> io::Result<Option<Ranges>> {
+fn chosen_slots(matches: &ArgMatches, manifest: &Manifest, deployment: &mut Deployment) -> io::Result<Option<Ranges>> {
     if let Some(text) = matches.get_one::<String>("slots") {
         let slots = Ranges::parse(text.split([',', ';', ' ']).filter(|range| !range.is_empty()));
         return slots
@@ -53,8 +53,14 @@ fn chosen_slots(matches: &ArgMatches, deployment: &mut Deployment) -> io::Result
             .ok_or(refusal("--slots needs ranges such as 0-99,200-16383"));
     }
     let Some(name) = matches.get_one::<String>("group") else { return Ok(None) };
+    let parts = manifest.parts.iter().filter(|part| part.source == *name);
+    let saved = parts.fold(Ranges::default(), |slots, part| slots.union(&part.slots));
     deployment.with_primaries(|nodes| match nodes.iter().find(|node| node.name == *name && !node.slots.is_empty()) {
-        Some(node) => Ok(Some(node.slots.clone())),
+        Some(node) if node.slots == saved => Ok(Some(saved.clone())),
+        Some(Node { slots, .. }) => Err(refusal(format!(
+            "Group '{name}' has other slots than in the backup. Use --slots with those whose keys were lost.\n\
+             Now:{slots}\nIn the backup:{saved}"
+        ))),
         None => Err(refusal(format!("The target has no group '{name}' with slots"))),
     })
 }
@@ -90,9 +96,9 @@ impl Job {
                     progress.show(done, total, unit)?;
                 }
                 if self.slots.contains(key.slot()) { visit(entry, &path) } else { Ok(()) }
-            });
-            let mismatch = refusal("its checksum differs from that in the manifest");
-            digest.and_then(|digest| (digest == *sha256).then_some(()).ok_or(mismatch)).map_err(failure_of(&path))
+            })?;
+            let mismatch = || refusal(format!("{}: its checksum differs from that in the manifest", path.display()));
+            (digest == *sha256).then_some(()).ok_or_else(mismatch)
         });
         progress.erase().and(outcome)
     }
@@ -120,15 +126,17 @@ impl Job {
 
     /// Returns the primaries that will get keys.
     fn check_targets(&self, nodes: &[Node], contents: &Contents) -> io::Result<Vec<Node>> {
-        let mut may_have_keys = self.merges;
+        let mut is_begun = false;
         for node in self.targets_among(nodes) {
             if node.is_replica {
                 return Err(refusal(format!("{} is a replica. Name its primary", node.name)));
             }
-            may_have_keys |=
-                node.with(|client| contents.check_limits(client).and_then(|()| self.mark.is_on(client)))?;
+            is_begun |= node.with(|client| contents.check_limits(client).and_then(|()| self.mark.is_on(client)))?;
         }
-        match self.targets_among(nodes).find(|node| node.keys > 0 && !may_have_keys) {
+        if is_begun {
+            writeln!(io::stdout(), "Continuing an unfinished restore")?;
+        }
+        match self.targets_among(nodes).find(|node| node.keys > 0 && !is_begun && !self.merges) {
             Some(Node { name, keys, .. }) => Err(refusal(format!(
                 "'{name}' already has {keys} keys, so nothing was restored. Empty it, or add --merge to restore the \
                  keys that it lacks"
@@ -137,27 +145,31 @@ impl Job {
         }
     }
 
-    fn copy(&self, contents: &Contents, targets: &[Node], deployment: &mut Deployment) -> io::Result<()> {
+    /// Sends all keys. Repeats that if the primaries have changed meanwhile, because they may have lost some.
+    fn copy(&self, contents: &Contents, deployment: &mut Deployment) -> io::Result<()> {
         let prepare = |client: &mut Client| self.mark.set(client).and_then(|()| contents.libraries.add_to(client));
-        deployment.with_primaries(|nodes| self.targets_among(nodes).try_for_each(|node| node.with(prepare)))?;
-        let mut upload = Upload::new(deployment);
-        self.read("keys", |entry, path| if let Entry::Key(key) = entry { upload.add(&key, path) } else { Ok(()) })?;
-        upload.flush()?;
-        deployment.with_primaries(|nodes| targets.iter().try_for_each(|before| self.check_survival(before, nodes)))
-    }
-
-    /// Fails if a primary may have lost keys that it had confirmed.
-    fn check_survival(&self, before: &Node, nodes: &[Node]) -> io::Result<()> {
-        let name = &before.name;
-        match nodes.iter().find(|node| node.identity == before.identity) {
-            Some(node) if node.with(|client| self.mark.is_on(client))? => {
-                match node.evicted_keys.saturating_sub(before.evicted_keys) {
-                    0 => Ok(()),
-                    count => writeln!(io::stderr(), "Warning: '{name}' is full, and has evicted {count} keys"),
-                }
+        for _ in 0..MAX_PASSES {
+            let before: Vec<Node> = deployment.with_primaries(|nodes| {
+                self.targets_among(nodes).map(|node| node.with(prepare).map(|()| node.clone())).collect()
+            })?;
+            let mut upload = Upload::new(deployment);
+            self.read("keys", |it, path| if let Entry::Key(key) = it { upload.add(&key, path) } else { Ok(()) })?;
+            upload.flush()?;
+            let after: Vec<Node> =
+                deployment.with_primaries(|nodes| Ok(self.targets_among(nodes).cloned().collect()))?;
+            if before.iter().map(|node| &node.identity).eq(after.iter().map(|node| &node.identity)) {
+                return before.iter().zip(&after).try_for_each(warn_of_evictions);
             }
-            _ => Err(refusal(format!("'{name}' has restarted or has been replaced, and may have lost keys"))),
+            writeln!(io::stdout(), "The primaries have changed, so the keys are sent again")?;
         }
+        Err(refusal(format!("The primaries have changed {MAX_PASSES} times")))
+    }
+}
+
+fn warn_of_evictions((before, after): (&Node, &Node)) -> io::Result<()> {
+    match after.evicted_keys.saturating_sub(before.evicted_keys) {
+        0 => Ok(()),
+        count => writeln!(io::stderr(), "Warning: '{}' is full, and has evicted {count} keys", after.name),
     }
 }
 
@@ -170,8 +182,11 @@ impl Contents {
             return Err(refusal(format!("the backup has keys in database {last_database}: {text}")));
         }
         // A user without CONFIG gets the node's own error later.
-        let limits = client.request(&["CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit"])?;
-        let is_short = |limit: &Reply| limit.text().and_then(|it| it.parse().ok()) < Some(longest_payload_bytes);
+        let limits =
+            client.request(&["CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit", "maxmemory"])?;
+        let is_short = |limit: &Reply| {
+            limit.text().and_then(|it| it.parse().ok()).is_some_and(|it| (1..longest_payload_bytes).contains(&it))
+        };
         match pairs(&limits).find(|(_, limit)| is_short(limit)).and_then(|(name, _)| name.text()) {
             Some(name) => {
                 Err(refusal(format!("the backup has a value of {longest_payload_bytes} bytes. Raise {name}")))

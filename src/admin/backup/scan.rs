@@ -8,7 +8,7 @@ use std::path::Path;
 use ring::digest::{Context, SHA256};
 
 use super::manifest::hex;
-use crate::admin::client::refusal;
+use crate::admin::client::{at, refusal};
 use crate::rdb::crc::Crc64;
 use crate::rdb::{self, Access, Item, Reader, Record, pieces};
 use crate::slots::{Ranges, cluster_slot_of};
@@ -138,11 +138,12 @@ pub(super) fn open(path: &Path) -> io::Result<BufReader<File>> {
     File::open(path).map(|file| BufReader::with_capacity(CHUNK_BYTES, file))
 }
 
-/// Visits all entries of a file. Returns its SHA-256 digest.
+/// Visits all entries of a file. Returns its SHA-256 digest. An error of the file names it.
 pub(super) fn scan(path: &Path, visit: Visit<'_>) -> io::Result<String> {
-    let mut scanner = Scanner::new();
-    for_each_chunk(open(path)?, |chunk| scanner.feed(chunk, visit))?;
-    scanner.finish(visit)
+    let (mut scanner, mut has_visit_failed) = (Scanner::new(), false);
+    let visit = &mut |entry: Entry<'_>| visit(entry).inspect_err(|_| has_visit_failed = true);
+    let fed = open(path).and_then(|file| for_each_chunk(file, |chunk| scanner.feed(chunk, visit)));
+    fed.and_then(|_| scanner.finish(visit)).map_err(|it| if has_visit_failed { it } else { at(path.display(), it) })
 }
 
 /// Copies a file without the keys outside `slots`.

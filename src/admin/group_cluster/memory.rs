@@ -33,7 +33,7 @@ impl Memory {
         let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
         Memory {
             used,
-            data: used.saturating_sub(info.number("used_memory_startup")),
+            data: used.min(info.number("used_memory_dataset")),
             limit: Some(info.number("maxmemory")).filter(|limit| *limit > 0),
             eviction: match info.get("maxmemory_policy").and_then(|policy| policy.split('-').next()) {
                 Some("allkeys") => Eviction::All,

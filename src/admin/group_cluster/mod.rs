@@ -25,6 +25,7 @@ use admission::Admission;
 use memory::Weights;
 use nodes::Nodes;
 use plan::{Layout, Move};
+use view::Row;
 pub(super) use view::View;
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -243,15 +244,17 @@ impl Tool {
         let lost = self.retry(|nodes| {
             replacement::lost_groups(&known.iter().map(|it| nodes.refresh(it)).collect::<io::Result<Vec<_>>>()?)
         })?;
-        for row in &lost {
+        for Row { name, slots, .. } in &lost {
+            let ranges = slots.to_string().trim().replace(' ', ",");
+            writeln!(io::stdout(), "Plan: give up the lost group '{name}' and its keys")?;
             writeln!(
                 io::stdout(),
-                "Plan: give up the lost group '{}' and the keys of its slots:{}",
-                row.name,
-                row.slots
+                "To get them from a backup afterwards: basalt restore ... --merge --slots {ranges}"
             )?;
         }
-        if !lost.is_empty() && !self.is_dry_run {
+        if lost.is_empty() {
+            writeln!(io::stdout(), "The cluster has no lost group to replace")?;
+        } else if !self.is_dry_run {
             self.retry(|nodes| replacement::forget(nodes, seed, &lost))?;
             let groups = self.await_transfers(known)?;
             let admission = self.retry(|nodes| Admission::check(nodes, &groups, false))?;

@@ -51,7 +51,7 @@ impl Nodes {
         }
         Err(io::Error::other(format!(
             "{} no longer belongs to the cluster's group '{}'. If that group is lost, run 'basalt create-cluster' \
-             or 'basalt add-group' with --replace-lost",
+             with --replace-lost and the members of all groups",
             primary.address, row.name
         )))
     }
@@ -96,7 +96,9 @@ impl Nodes {
             }
         }
         match groups.iter().find(|group| group.standing == "recovering") {
-            Some(group) => Err(io::Error::other(format!("Group '{}' is recovering", group.name))),
+            Some(group) => {
+                Err(io::Error::other(format!("Group '{}' is recovering. {}", group.name, group.cluster_problem)))
+            }
             None => Ok(groups),
         }
     }

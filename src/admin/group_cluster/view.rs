@@ -25,6 +25,7 @@ pub(in crate::admin) struct View {
     pub cluster_id: String,
     /// The value of `cluster_groups_state`.
     pub standing: String,
+    pub cluster_problem: String,
     /// The own group's row, which is empty after it has left.
     pub own: Row,
     pub rows: Vec<Row>,
@@ -109,6 +110,7 @@ impl View {
             memory: Memory::of(info),
             cluster_id: text("cluster_groups_id"),
             standing: text("cluster_groups_state"),
+            cluster_problem: text("cluster_groups_problem"),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
             last_error: text("cluster_transfer_last_error"),
             address,

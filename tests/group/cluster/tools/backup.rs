@@ -86,4 +86,6 @@ fn a_lost_group_gets_its_slots_and_keys_back() {
     assert_eq!([0, 2].map(|group| cluster.conn(group).ok("DBSIZE").int()), [0, keys]);
     run(&format!("{restore} --slots {}", ranges[0]));
     count_to(&cluster, 2);
+    cluster.move_slots(0, 2, 0..=99);
+    assert_fails(&format!("{restore} --group g2 --merge"), "other slots than in the backup");
 }

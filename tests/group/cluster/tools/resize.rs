@@ -2,7 +2,7 @@
 
 use super::{PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
 use crate::common::{Rng, data_bytes, ok, slot_of, wait_until};
-use crate::support::Cluster;
+use crate::support::{Cluster, key_in};
 
 /// Makes the transfers of a group's current primary stop before the slots close.
 fn hold(cluster: &Cluster, group: usize, is_held: bool) {
@@ -137,9 +137,13 @@ fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
 fn rebalance_can_weigh_by_memory() {
     let cluster = Cluster::start(2, &[PATIENT]);
     fill(&cluster, 0, 1000);
+    // The other group's memory is mostly its backlog.
+    let (mut conn, key) = (cluster.conn(1), key_in(cluster.share(1)));
+    (0..10).for_each(|_| assert_eq!(conn.argv(&[b"SET", key.as_bytes(), &[0; 500_000]]), ok()));
+    conn.ok(&format!("SET {key} 1"));
     run(&format!("rebalance --by-memory {}", cluster[0][0].address));
     let keys = [0, 1].map(|group| cluster.conn(group).ok("DBSIZE").int());
-    assert!(keys[0] + keys[1] == 1000 && keys[0].abs_diff(keys[1]) < 20, "{keys:?}");
+    assert!(keys[0] + keys[1] == 1001 && keys[0].abs_diff(keys[1]) < 200, "{keys:?}");
 }
 
 #[test]
