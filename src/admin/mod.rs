@@ -16,6 +16,7 @@ mod progress;
 mod sample;
 pub(crate) mod sentinel_tools;
 mod top;
+mod users;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -7,7 +7,8 @@ use std::io::{self, Write};
 
 use super::manifest::Manifest;
 use super::primaries::Deployment;
-use crate::admin::client::{Client, accepted, at, items, refusal};
+use crate::admin::client::{Client, accepted, at, refusal};
+use crate::admin::users::{self, name_in};
 use crate::rdb::library_name;
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
@@ -92,16 +93,6 @@ impl Mark {
     }
 }
 
-/// Returns the lines of ACL LIST.
-pub(super) fn users(client: &mut Client) -> io::Result<Vec<String>> {
-    let lines = items(&client.run("ACL LIST")?).iter().map(|line| line.text().map(Into::into)).collect::<Option<_>>();
-    lines.ok_or(refusal("a line of ACL LIST is not UTF-8"))
-}
-
-fn name_in(line: &str) -> &str {
-    line.split(' ').nth(1).unwrap_or_default()
-}
-
 /// Creates the backup's users on all nodes that lack them. A user that some source lacked may have been deleted on
 /// purpose, and an existing user may be the one with which the nodes log in to each other.
 pub(super) fn restore_users(manifest: &Manifest, deployment: &mut Deployment) -> io::Result<()> {
@@ -125,14 +116,13 @@ pub(super) fn restore_users(manifest: &Manifest, deployment: &mut Deployment) ->
 }
 
 fn add_users(client: &mut Client, lines: &[&String], warnings: &mut BTreeSet<String>) -> io::Result<()> {
-    let existing = users(client)?;
+    let existing = users::list(client)?;
     for line in lines.iter().filter(|line| !existing.contains(line)) {
         let name = name_in(line);
-        if existing.iter().any(|other| name_in(other) == name) {
+        if users::has_user(&existing, name) {
             warnings.insert(format!("user '{name}' exists with other rules than in the manifest, and keeps them"));
         } else {
-            let words: Vec<&str> = ["ACL", "SETUSER"].into_iter().chain(line.split(' ').skip(1)).collect();
-            stored(client.request(&words)?)?;
+            stored(users::set(client, line)?)?;
         }
     }
     Ok(())

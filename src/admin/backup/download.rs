@@ -17,6 +17,7 @@ use super::manifest::Part;
 use super::primaries::{Node, unserved};
 use super::scan::{self, CHUNK_BYTES, Entry, Scanner};
 use crate::admin::client::{Client, accepted, at, refusal};
+use crate::admin::users;
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
@@ -49,7 +50,7 @@ pub(super) fn failure_of(path: &Path) -> impl Fn(io::Error) -> io::Error {
 
 impl Download {
     pub(super) fn run(&self, folder: &Path, received: &Received) -> io::Result<Part> {
-        let users = self.node.with(catalog::users)?;
+        let users = self.node.with(users::list)?;
         let (snapshot, slots) = self.await_snapshot().map_err(|error| at(&self.node.name, error))?;
         let (file, source) = (self.file.clone(), self.node.name.clone());
         let mut part = Part { file, source, slots, keys: 0, sha256: String::new(), users };

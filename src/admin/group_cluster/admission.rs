@@ -1,12 +1,14 @@
 //! Checks that groups fit into one cluster, and brings in those that are outside.
 
-use std::io;
+use std::io::{self, Write};
 
 use super::nodes::Nodes;
 use super::plan::Layout;
 use super::view::View;
-use crate::admin::client::{Address, accepted, is_final, refusal};
+use crate::admin::client::{Address, Client, accepted, entry, is_final, refusal};
+use crate::admin::users;
 use crate::cluster::groups::MAX_GROUPS;
+use crate::resp::reply::Reply;
 
 /// The reply of FUNCTION DUMP without libraries has only a version and a checksum.
 const EMPTY_DUMP_BYTES: usize = 10;
@@ -52,6 +54,8 @@ pub(super) struct Admission {
     joiners: Vec<usize>,
     /// The first group's function libraries, if it has any and a group is new.
     functions: Option<Vec<u8>>,
+    /// The new groups that get the first group's users.
+    lacking_users: Vec<usize>,
     keeps_keys: bool,
 }
 
@@ -62,13 +66,17 @@ impl Admission {
         }
         let rank = |it: &View| (!it.is_in_cluster(), !it.has_keys() && !it.is_in_cluster(), it.own.slots.is_empty());
         let first = (0..groups.len()).min_by_key(|index| rank(&groups[*index])).unwrap_or(0);
-        let mut admission = Admission { first, joiners: Vec::new(), functions: None, keeps_keys };
+        let mut admission =
+            Admission { first, joiners: Vec::new(), functions: None, lacking_users: Vec::new(), keeps_keys };
         for (index, group) in groups.iter().enumerate() {
             if !group.is_in_cluster() {
                 check_newcomer(nodes, group, groups)?;
             }
             if index != first {
                 admission.check_data(nodes, group, &groups[first])?;
+                if !group.is_in_cluster() && needs_users(nodes, group, &groups[first])? {
+                    admission.lacking_users.push(index);
+                }
                 admission.joiners.extend((!has_joined(group, &groups[first])).then_some(index));
             }
         }
@@ -121,7 +129,10 @@ impl Admission {
             (false, Some(_)) => format!("add group '{}', and copy the function libraries to it", group.name),
         };
         let create = first.map(|first| format!("create the cluster with group '{}'", first.name));
-        create.into_iter().chain(self.joiners.iter().map(|index| join(&groups[*index]))).collect()
+        let users = self.lacking_users.iter().map(|index| {
+            format!("replace the users of '{}' with those of '{}'", groups[*index].name, groups[self.first].name)
+        });
+        create.into_iter().chain(users).chain(self.joiners.iter().map(|index| join(&groups[*index]))).collect()
     }
 
     /// Takes the steps that are still missing.
@@ -135,6 +146,10 @@ impl Admission {
             if let Some(dump) = self.functions.as_deref().filter(|_| !group.is_in_cluster()) {
                 let restore: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", dump, b"REPLACE"];
                 nodes.with(&group.address, |client| accepted(client.request(&restore)?))?;
+            }
+            if self.lacking_users.contains(index) && !group.is_in_cluster() {
+                let wanted = nodes.with(&first.address, users::list)?;
+                nodes.with(&group.address, |client| replace_users(client, &wanted))?;
             }
             let option = if self.keeps_keys { " KEEPKEYS" } else { "" };
             if let Err(error) = nodes.change(&group, &format!("CLUSTER GROUPS JOIN {}{option}", first.address)) {
@@ -171,4 +186,34 @@ fn functions_of(nodes: &mut Nodes, group: &View) -> io::Result<Option<Vec<u8>>> 
     let primary = nodes.refresh(group)?;
     let dump = nodes.with(&primary.address, |client| client.fetch("FUNCTION DUMP"))?;
     Ok(Some(dump).filter(|dump| dump.len() > EMPTY_DUMP_BYTES))
+}
+
+/// Whether a new group has other users than the first, and both replicate their users. Warns of users that may
+/// stay different.
+fn needs_users(nodes: &mut Nodes, group: &View, first: &View) -> io::Result<bool> {
+    let mut read = |node: &View| {
+        nodes.with(&node.address, |client| {
+            let setting = client.request(&["CONFIG", "GET", "group-replicate-acl"])?;
+            // ACL LIST may be denied or renamed.
+            let is_allowed = !matches!(client.request(&["ACL", "LIST"])?, Reply::Error(_));
+            let lines = is_allowed.then(|| users::list(client)).transpose()?;
+            Ok((lines, entry(&setting, "group-replicate-acl").text() == Some("yes")))
+        })
+    };
+    let fault = match (read(first)?, read(group)?) {
+        ((None, _), _) | (_, (None, _)) => "cannot be compared by ACL LIST with",
+        ((ours, _), (theirs, _)) if ours == theirs => return Ok(false),
+        ((_, true), (_, true)) => return Ok(true),
+        _ => "differ from",
+    };
+    writeln!(io::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name).map(|()| false)
+}
+
+fn replace_users(client: &mut Client, wanted: &[String]) -> io::Result<()> {
+    let existing = users::list(client)?;
+    for line in wanted.iter().filter(|line| !existing.contains(line)) {
+        accepted(users::set(client, line)?)?;
+    }
+    let mut others = existing.iter().map(|line| users::name_in(line)).filter(|name| !users::has_user(wanted, name));
+    others.try_for_each(|name| client.run(&format!("ACL DELUSER {name}")).map(drop))
 }

@@ -156,3 +156,15 @@ fn create_cluster_does_not_refill_a_group_that_is_being_drained() {
         assert!(!run(&create_line(&cluster, "")).contains("Plan"));
     }
 }
+
+#[test]
+fn a_new_group_gets_the_users_of_the_cluster() {
+    let directives = [PATIENT, ("group-replicate-acl", "yes"), ("user", "former on >old ~* +@all")];
+    let mut cluster = Cluster::start(1, &directives);
+    for line in ["ACL DELUSER former", "ACL SETUSER app on >new ~app:* +get (~b +set)", "ACL SETUSER default -keys"] {
+        cluster.conn(0).ok(line);
+    }
+    cluster.groups.push(cluster.prepare_group("g1", &directives).started());
+    assert_says(&run(&create_line(&cluster, "")), "replace the users of 'g1'");
+    assert_eq!(cluster.conn(1).ok("ACL LIST"), cluster.conn(0).ok("ACL LIST"));
+}

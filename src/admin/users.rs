@@ -1,0 +1,25 @@
+//! Reads and writes a node's users as the lines of ACL LIST.
+
+use std::io;
+
+use super::client::{Client, items, refusal};
+use crate::resp::reply::Reply;
+
+pub(super) fn list(client: &mut Client) -> io::Result<Vec<String>> {
+    let lines = items(&client.run("ACL LIST")?).iter().map(|line| line.text().map(Into::into)).collect::<Option<_>>();
+    lines.ok_or(refusal("a line of ACL LIST is not UTF-8"))
+}
+
+pub(super) fn name_in(line: &str) -> &str {
+    line.split(' ').nth(1).unwrap_or_default()
+}
+
+pub(super) fn has_user(lines: &[String], name: &str) -> bool {
+    lines.iter().any(|line| name_in(line) == name)
+}
+
+/// Creates or replaces the user that `line` describes.
+pub(super) fn set(client: &mut Client, line: &str) -> io::Result<Reply> {
+    let head = ["ACL", "SETUSER", name_in(line), "reset"];
+    client.request(&head.into_iter().chain(line.split(' ').skip(2)).collect::<Vec<_>>())
+}
