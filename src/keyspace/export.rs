@@ -5,19 +5,38 @@
 use std::ops::ControlFlow;
 
 use super::entry::Entry;
-use super::{Keyspace, ValueRef, first_position, slot_at};
+use super::{Keyspace, Policy, ValueRef, first_position, slot_at};
+use crate::rdb::Access;
+
+/// A key that is read for a migration.
+#[derive(Clone, Copy)]
+pub(crate) struct Exported<'a> {
+    pub db: usize,
+    pub key: &'a [u8],
+    pub value: ValueRef<'a>,
+    pub expire_at_ms: Option<u64>,
+    pub access: Access,
+}
+
+impl<'a> Exported<'a> {
+    fn of(db: usize, entry: &'a Entry, policy: &Policy, now_ms: u64) -> Exported<'a> {
+        let access = policy.saved_access(entry.clock(), now_ms);
+        Exported { db, key: entry.key(), value: entry.value(), expire_at_ms: entry.expire_at_ms(), access }
+    }
+}
 
 impl Keyspace {
-    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order (by slot, then
-    /// by hash).
+    /// Calls `visit` with each key and its position, in position order (by slot, then by hash).
     ///
     /// Starts at position `from`, which must be in a slot of this keyspace. Stops after `last_slot`, or earlier at a
     /// slot that another shard owns. Returns the last position covered, or the value with which `visit` breaks.
-    pub fn export_range(
+    pub(crate) fn export_range(
         &self,
         mut from: u64,
         last_slot: u16,
-        mut visit: impl FnMut(u64, usize, &[u8], ValueRef<'_>, Option<u64>) -> ControlFlow<u64>,
+        policy: &Policy,
+        now_ms: u64,
+        mut visit: impl FnMut(u64, Exported<'_>) -> ControlFlow<u64>,
     ) -> u64 {
         let last = first_position(last_slot.min(self.slots.end_of_run(slot_at(from)) - 1)) | (first_position(1) - 1);
         let tables: Vec<_> = self.tables.iter().enumerate().filter(|(_, table)| table.len() > 0).collect();
@@ -32,7 +51,7 @@ impl Keyspace {
             }
             sorted.sort_unstable_by_key(|(position, ..)| *position);
             for (position, db, entry) in sorted.drain(..) {
-                if let ControlFlow::Break(end) = visit(position, db, entry.key(), entry.value(), entry.expire_at_ms()) {
+                if let ControlFlow::Break(end) = visit(position, Exported::of(db, entry, policy, now_ms)) {
                     return end;
                 }
             }
@@ -43,12 +62,12 @@ impl Keyspace {
         }
     }
 
-    /// Calls `visit` with the database, value and expiry of `key` for each database that contains it.
-    pub fn export_key(&self, key: &[u8], mut visit: impl FnMut(usize, ValueRef<'_>, Option<u64>)) {
+    /// Calls `visit` for each database that contains `key`.
+    pub(crate) fn export_key(&self, key: &[u8], policy: &Policy, now_ms: u64, mut visit: impl FnMut(Exported<'_>)) {
         let hash = self.hasher.hash(key);
         for (db, table) in self.tables.iter().enumerate() {
             if let Some(entry) = table.find(hash, key).map(|place| table.entry(place)) {
-                visit(db, entry.value(), entry.expire_at_ms());
+                visit(Exported::of(db, entry, policy, now_ms));
             }
         }
     }

@@ -63,6 +63,7 @@ pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub(crate) use eviction::MAX_SAMPLING_ROUNDS;
 pub use eviction::{AdaptiveNode, Evicted, LogicalTime, Policy, PolicyKind, Sample};
 pub use expiry::{ExpireProgress, ExpiryMode};
+pub(crate) use export::Exported;
 pub use hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 pub(crate) use lent_table::LentTable;
 pub use loading::{Duplicate, Incoming};

@@ -27,6 +27,17 @@ pub enum Access {
     Frequency(u8),
 }
 
+impl Access {
+    /// Returns the option of RESTORE that sets it.
+    pub(crate) fn restore_option(self) -> Option<(&'static str, u64)> {
+        match self {
+            Access::Unknown => None,
+            Access::IdleSeconds(seconds) => Some(("IDLETIME", seconds)),
+            Access::Frequency(frequency) => Some(("FREQ", frequency.into())),
+        }
+    }
+}
+
 /// How the records of a snapshot are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordFormat {

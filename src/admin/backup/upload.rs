@@ -10,7 +10,6 @@ use super::catalog::stored;
 use super::primaries::{Deployment, Node};
 use super::scan::{self, CHUNK_BYTES, Head, Key};
 use crate::admin::client::{Client, at, is_final, refusal, retry};
-use crate::rdb::Access;
 use crate::rdb::crc::Crc64;
 
 /// The limits of the commands in flight, over all primaries.
@@ -128,11 +127,7 @@ fn write_restore(out: &mut impl Write, key: &Key<'_>, value: impl io::BufRead) -
         write!(out, "${}\r\n", word.len()).and_then(|()| out.write_all(word)).and_then(|()| out.write_all(b"\r\n"))
     }
     let Head { rdb_version, expire_at_ms, access, kind, value_bytes, .. } = key.head;
-    let option = match access {
-        Access::Unknown => None,
-        Access::IdleSeconds(seconds) => Some(("IDLETIME", seconds)),
-        Access::Frequency(frequency) => Some(("FREQ", frequency.into())),
-    };
+    let option = access.restore_option();
     let (mut digits, mut checksum) = (itoa::Buffer::new(), Crc64::new());
     write!(out, "*{}\r\n", if option.is_some() { 7 } else { 5 })?;
     let expiry = digits.format(expire_at_ms.map_or(0, |at_ms| at_ms.max(1)));

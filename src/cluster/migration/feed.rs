@@ -23,7 +23,7 @@ use super::{FLUSHED, Protocol};
 use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, keys};
 use crate::journal::log::LogBatch;
-use crate::keyspace::{Hasher, Keyspace, first_position, slot_at};
+use crate::keyspace::{Exported, Hasher, Keyspace, Policy, first_position, slot_at};
 use crate::resp::parser::{Limits, MAX_BULK_BYTES, Parsed, Parser};
 use crate::resp::{Args, write_command};
 use crate::slots::{SLOTS, SlotSet, slot_of};
@@ -93,10 +93,10 @@ struct Contents {
 }
 
 impl Contents {
-    fn add(&mut self, db: usize, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
+    fn add(&mut self, key: Exported<'_>) {
         self.has_expiring_members |=
-            matches!(value, ValueRef::Object(Object::Set(set)) if set.earliest_expiry().is_some());
-        self.large.extend(write_key(&mut self.commands, db, key, value, expire_at_ms));
+            matches!(key.value, ValueRef::Object(Object::Set(set)) if set.earliest_expiry().is_some());
+        self.large.extend(write_key(&mut self.commands, key));
     }
 
     fn weight(&self) -> usize {
@@ -107,36 +107,32 @@ impl Contents {
 impl Part {
     /// Reads a part of the snapshot. The keyspace must own the requested slot, and none of the slot's keys may be
     /// checked out (locked and borrowed by a transaction) for writing.
-    pub(crate) fn read(keyspace: &Keyspace, wanted: PartRequest, number: u64) -> Part {
+    pub(crate) fn read(keyspace: &Keyspace, policy: &Policy, now_ms: u64, wanted: PartRequest, number: u64) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
             PartRequest::Range { from, last_slot } => {
                 let (mut previous, mut keys, mut before_slot) = (from, 0, 0);
-                PartCoverage::Through(keyspace.export_range(
-                    from,
-                    last_slot,
-                    |position, db, key, value, expire_at_ms| {
-                        let slot = slot_at(position);
-                        if slot != slot_at(previous) {
-                            before_slot = contents.weight();
-                            if before_slot >= PART_BYTES || keys >= PART_KEYS {
-                                return ControlFlow::Break(first_position(slot) - 1);
-                            }
+                PartCoverage::Through(keyspace.export_range(from, last_slot, policy, now_ms, |position, key| {
+                    let slot = slot_at(position);
+                    if slot != slot_at(previous) {
+                        before_slot = contents.weight();
+                        if before_slot >= PART_BYTES || keys >= PART_KEYS {
+                            return ControlFlow::Break(first_position(slot) - 1);
                         }
-                        if position != previous && contents.weight() >= before_slot + MAX_SLOT_BYTES {
-                            return ControlFlow::Break(previous);
-                        }
-                        (previous, keys) = (position, keys + 1);
-                        contents.add(db, key, value, expire_at_ms);
-                        ControlFlow::Continue(())
-                    },
-                ))
+                    }
+                    if position != previous && contents.weight() >= before_slot + MAX_SLOT_BYTES {
+                        return ControlFlow::Break(previous);
+                    }
+                    (previous, keys) = (position, keys + 1);
+                    contents.add(key);
+                    ControlFlow::Continue(())
+                }))
             }
             PartRequest::Stale { mut keys, .. } => {
                 keys.retain(|key| {
                     let fits = contents.weight() < MAX_SLOT_BYTES;
                     if fits {
-                        keyspace.export_key(key, |db, value, expire_at_ms| contents.add(db, key, value, expire_at_ms));
+                        keyspace.export_key(key, policy, now_ms, |key| contents.add(key));
                     }
                     fits
                 });

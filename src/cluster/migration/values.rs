@@ -1,11 +1,12 @@
 //! Serialises keys as the commands that recreate them on the migration target.
 //!
 //! A string becomes SET and a small collection RESTORE. A large collection is sent in pieces, so that neither node
-//! stalls.
+//! stalls. Only RESTORE carries the idle time or frequency of a key, so a string uses it if the eviction policy has one.
 
 use super::json::{self, Written};
 use crate::journal::log::LogBatch;
-use crate::rdb::{self, Compression};
+use crate::keyspace::Exported;
+use crate::rdb::{self, Access, Compression};
 use crate::resp::{DoubleText, OwnedArgs};
 use crate::types::Object;
 use crate::types::bloom::{Bloom, HEADER_ITERATOR};
@@ -21,18 +22,18 @@ const PIECE_ELEMENTS: usize = 128;
 const FULL_ZSET_ELEMENTS: usize = 2048;
 /// The bytes of a Bloom filter per command.
 const PIECE_BYTES: usize = 64 << 10;
+/// The payload of a longer string could exceed the `proto-max-bulk-len` of the target.
+const MAX_RESTORED_STRING_BYTES: usize = 1_000_000;
 
 /// Appends the commands for one key. A large value is returned instead, to be written in pieces.
-pub(super) fn write_key(
-    out: &mut LogBatch,
-    db: usize,
-    key: &[u8],
-    value: ValueRef<'_>,
-    expire_at_ms: Option<u64>,
-) -> Option<CollectionSnapshot> {
+pub(super) fn write_key(out: &mut LogBatch, exported: Exported<'_>) -> Option<CollectionSnapshot> {
+    let Exported { db, key, value, expire_at_ms, access } = exported;
     let freeze =
         |object: Object| CollectionSnapshot { db, key: key.into(), object, expire_at_ms, cursor: 0, pieces: None };
     let mut set = |text: &[u8]| match expire_at_ms {
+        _ if access != Access::Unknown && text.len() <= MAX_RESTORED_STRING_BYTES => {
+            write_restore(out, Exported { value: ValueRef::Str(StrRef::Inline(text)), ..exported })
+        }
         None => out.words(db, &[b"SET", key, text]),
         Some(at_ms) => {
             out.words(db, &[b"SET", key, text, b"PXAT", itoa::Buffer::new().format(at_ms.max(1)).as_bytes()])
@@ -52,15 +53,19 @@ pub(super) fn write_key(
         ValueRef::Packed(Kind::Hash, bytes) if compact::earliest_expiry(bytes).is_some() => {
             freeze(Object::Hash(Hash::from_compact(bytes))).write_all(out);
         }
-        ValueRef::Packed(..) | ValueRef::Object(_) => write_restore(out, db, key, value, expire_at_ms),
+        ValueRef::Packed(..) | ValueRef::Object(_) => write_restore(out, exported),
     }
     None
 }
 
-fn write_restore(out: &mut LogBatch, db: usize, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
+fn write_restore(out: &mut LogBatch, Exported { db, key, value, expire_at_ms, access }: Exported<'_>) {
     let payload = rdb::dump_exactly(value, Compression::None);
-    let at_ms = expire_at_ms.map_or(0, |at_ms| at_ms.max(1));
-    out.words(db, &[b"RESTORE", key, itoa::Buffer::new().format(at_ms).as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    let (mut expiry, mut digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let expiry = expiry.format(expire_at_ms.map_or(0, |at_ms| at_ms.max(1))).as_bytes();
+    let (name, number) = access.restore_option().unwrap_or_default();
+    let words: [&[u8]; 8] =
+        [b"RESTORE", key, expiry, &payload, b"REPLACE", b"ABSTTL", name.as_bytes(), digits.format(number).as_bytes()];
+    out.words(db, &words[..if name.is_empty() { 6 } else { 8 }]);
 }
 
 /// A point-in-time copy of a collection. It shares its nodes with the live collection.
@@ -83,6 +88,7 @@ impl CollectionSnapshot {
     /// Appends the next piece, and the expiry after the last one. Returns whether more pieces remain.
     pub(super) fn write_piece(&mut self, out: &mut LogBatch) -> bool {
         let CollectionSnapshot { db, ref key, ref object, expire_at_ms, ref mut cursor, ref mut pieces } = *self;
+        let whole = Exported { db, key, value: ValueRef::Object(object), expire_at_ms, access: Access::Unknown };
         let mut command = OwnedArgs::default();
         let mut begin = |name: &[u8]| [name, key].into_iter().for_each(|word| command.push(word));
         let mut expiries = LogBatch::default();
@@ -129,7 +135,7 @@ impl CollectionSnapshot {
                 Written::More => return true,
                 Written::Last => false,
                 Written::Unsuitable => {
-                    write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
+                    write_restore(out, whole);
                     return false;
                 }
             },
@@ -140,7 +146,7 @@ impl CollectionSnapshot {
             // Use RESTORE, because ordinary commands cannot recreate the full state of a stream or of a set with
             // expiring members.
             Object::Set(_) | Object::Stream(_) => {
-                write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
+                write_restore(out, whole);
                 return false;
             }
         };
@@ -185,7 +191,8 @@ mod tests {
         append_blocks(&mut blocks, &text);
         let sent = |value: ValueRef<'_>| {
             let mut out = LogBatch::default();
-            assert!(write_key(&mut out, 0, b"key", value, Some(5)).is_none());
+            let key = Exported { db: 0, key: b"key", value, expire_at_ms: Some(5), access: Access::Unknown };
+            assert!(write_key(&mut out, key).is_none());
             out.iter().flat_map(|(_, bytes)| bytes.to_vec()).collect::<Vec<u8>>()
         };
         let compressed = sent(ValueRef::Compressed(CompressedStr::new(&blocks, &[], text.len())));

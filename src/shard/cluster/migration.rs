@@ -220,7 +220,8 @@ impl Shard {
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
         self.close_log(io);
         let (keyspace, number) = (self.data.keyspace(), self.env.shared.sequencer.next());
-        keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
+        let (policy, now_ms) = (self.data.policy(), self.env.now.steady_ms);
+        keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, policy, now_ms, wanted, number)))
     }
 
     /// Runs a batch of imported commands. While writes must wait, returns the batch as `Err` so that the caller can

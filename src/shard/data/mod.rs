@@ -359,6 +359,10 @@ impl Data {
         &self.keyspace
     }
 
+    pub(super) fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
     #[inline]
     pub(super) fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.keyspace

@@ -168,3 +168,25 @@ fn a_new_group_gets_the_users_of_the_cluster() {
     assert_says(&run(&create_line(&cluster, "")), "replace the users of 'g1'");
     assert_eq!(cluster.conn(1).ok("ACL LIST"), cluster.conn(0).ok("ACL LIST"));
 }
+
+#[test]
+fn moved_keys_keep_their_idle_time_or_frequency() {
+    let cluster = Cluster::start(2, &[PATIENT]);
+    for (source, policy, option) in [(0, "allkeys-lru", "IDLETIME"), (1, "allkeys-lfu", "FREQ")] {
+        (0..2).for_each(|group| cluster[group].set_on_all("maxmemory-policy", policy));
+        let mut conn = cluster.conn(source);
+        for (key, line) in [("{b}s", "SET {b}s 17"), ("{b}h", "HSET {b}h a 1")] {
+            conn.ok(line);
+            let payload = conn.ok(&format!("DUMP {key}")).bytes();
+            let restore: [&[u8]; 7] =
+                [b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE", option.as_bytes(), b"200"];
+            assert_eq!(conn.argv(&restore), ok());
+        }
+        cluster.move_slots(source, 1 - source, 0..=5999);
+        let mut conn = cluster.conn(1 - source);
+        for key in ["{b}s", "{b}h"] {
+            assert!((190..300).contains(&conn.ok(&format!("OBJECT {option} {key}")).int()), "{option} {key}");
+        }
+        assert_eq!(conn.ok("OBJECT ENCODING {b}s").text(), "int");
+    }
+}
