@@ -15,12 +15,13 @@ pub(crate) struct Exported<'a> {
     pub key: &'a [u8],
     pub value: ValueRef<'a>,
     pub expire_at_ms: Option<u64>,
+    /// Unknown if the key is read without an eviction policy.
     pub access: Access,
 }
 
 impl<'a> Exported<'a> {
-    fn of(db: usize, entry: &'a Entry, policy: &Policy, now_ms: u64) -> Exported<'a> {
-        let access = policy.saved_access(entry.clock(), now_ms);
+    fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Exported<'a> {
+        let access = policy.map_or(Access::Unknown, |policy| policy.saved_access(entry.clock(), now_ms));
         Exported { db, key: entry.key(), value: entry.value(), expire_at_ms: entry.expire_at_ms(), access }
     }
 }
@@ -34,7 +35,7 @@ impl Keyspace {
         &self,
         mut from: u64,
         last_slot: u16,
-        policy: &Policy,
+        policy: Option<&Policy>,
         now_ms: u64,
         mut visit: impl FnMut(u64, Exported<'_>) -> ControlFlow<u64>,
     ) -> u64 {
@@ -63,7 +64,13 @@ impl Keyspace {
     }
 
     /// Calls `visit` for each database that contains `key`.
-    pub(crate) fn export_key(&self, key: &[u8], policy: &Policy, now_ms: u64, mut visit: impl FnMut(Exported<'_>)) {
+    pub(crate) fn export_key(
+        &self,
+        key: &[u8],
+        policy: Option<&Policy>,
+        now_ms: u64,
+        mut visit: impl FnMut(Exported<'_>),
+    ) {
         let hash = self.hasher.hash(key);
         for (db, table) in self.tables.iter().enumerate() {
             if let Some(entry) = table.find(hash, key).map(|place| table.entry(place)) {

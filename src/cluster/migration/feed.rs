@@ -107,7 +107,13 @@ impl Contents {
 impl Part {
     /// Reads a part of the snapshot. The keyspace must own the requested slot, and none of the slot's keys may be
     /// checked out (locked and borrowed by a transaction) for writing.
-    pub(crate) fn read(keyspace: &Keyspace, policy: &Policy, now_ms: u64, wanted: PartRequest, number: u64) -> Part {
+    pub(crate) fn read(
+        keyspace: &Keyspace,
+        policy: Option<&Policy>,
+        now_ms: u64,
+        wanted: PartRequest,
+        number: u64,
+    ) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
             PartRequest::Range { from, last_slot } => {

@@ -1,7 +1,7 @@
 //! Serialises keys as the commands that recreate them on the migration target.
 //!
 //! A string becomes SET and a small collection RESTORE. A large collection is sent in pieces, so that neither node
-//! stalls. Only RESTORE carries the idle time or frequency of a key, so a string uses it if the eviction policy has one.
+//! stalls. Only RESTORE carries the idle time or frequency of a key, so a string that has one uses it too.
 
 use super::json::{self, Written};
 use crate::journal::log::LogBatch;

@@ -220,7 +220,9 @@ impl Shard {
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
         self.close_log(io);
         let (keyspace, number) = (self.data.keyspace(), self.env.shared.sequencer.next());
-        let (policy, now_ms) = (self.data.policy(), self.env.now.steady_ms);
+        // A target may have disabled RESTORE, which carries access data. Only groups are configured like this node.
+        let sends_access = self.env.config.group.is_some() && self.env.commands.find(b"restore").is_some();
+        let (policy, now_ms) = (sends_access.then(|| self.data.policy()), self.env.now.steady_ms);
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, policy, now_ms, wanted, number)))
     }
 
