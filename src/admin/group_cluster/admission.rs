@@ -54,8 +54,8 @@ pub(super) struct Admission {
     joiners: Vec<usize>,
     /// The first group's function libraries, if it has any and a group is new.
     functions: Option<Vec<u8>>,
-    /// The new groups that get the first group's users.
-    lacking_users: Vec<usize>,
+    /// The new groups that get the first group's users, each with its line of the plan.
+    lacking_users: Vec<(usize, String)>,
     keeps_keys: bool,
 }
 
@@ -74,8 +74,9 @@ impl Admission {
             }
             if index != first {
                 admission.check_data(nodes, group, &groups[first])?;
-                if !group.is_in_cluster() && needs_users(nodes, group, &groups[first])? {
-                    admission.lacking_users.push(index);
+                if !group.is_in_cluster() || group.own.version == 0 && group.own.slots.is_empty() {
+                    let change = plan_users(nodes, group, &groups[first])?;
+                    admission.lacking_users.extend(change.map(|text| (index, text)));
                 }
                 admission.joiners.extend((!has_joined(group, &groups[first])).then_some(index));
             }
@@ -129,10 +130,8 @@ impl Admission {
             (false, Some(_)) => format!("add group '{}', and copy the function libraries to it", group.name),
         };
         let create = first.map(|first| format!("create the cluster with group '{}'", first.name));
-        let users = self.lacking_users.iter().map(|index| {
-            format!("replace the users of '{}' with those of '{}'", groups[*index].name, groups[self.first].name)
-        });
-        create.into_iter().chain(users).chain(self.joiners.iter().map(|index| join(&groups[*index]))).collect()
+        let users = self.lacking_users.iter().map(|(_, text)| text.clone());
+        create.into_iter().chain(self.joiners.iter().map(|index| join(&groups[*index]))).chain(users).collect()
     }
 
     /// Takes the steps that are still missing.
@@ -147,16 +146,17 @@ impl Admission {
                 let restore: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", dump, b"REPLACE"];
                 nodes.with(&group.address, |client| accepted(client.request(&restore)?))?;
             }
-            if self.lacking_users.contains(index) && !group.is_in_cluster() {
-                let wanted = nodes.with(&first.address, users::list)?;
-                nodes.with(&group.address, |client| replace_users(client, &wanted))?;
-            }
             let option = if self.keeps_keys { " KEEPKEYS" } else { "" };
             if let Err(error) = nodes.change(&group, &format!("CLUSTER GROUPS JOIN {}{option}", first.address)) {
                 // The contact's failover is no reason to give up.
                 let has_failed_over = nodes.refresh(&first)?.own.epoch != first.own.epoch;
                 return Err(if has_failed_over { io::Error::other(error.to_string()) } else { error });
             }
+        }
+        // The join has shown that the new members can log in as one of these users.
+        for (index, _) in &self.lacking_users {
+            let (wanted, group) = (nodes.with(&first.address, users::list)?, nodes.refresh(&groups[*index])?);
+            nodes.with(&group.address, |client| replace_users(client, &wanted))?;
         }
         Ok(())
     }
@@ -188,9 +188,9 @@ fn functions_of(nodes: &mut Nodes, group: &View) -> io::Result<Option<Vec<u8>>> 
     Ok(Some(dump).filter(|dump| dump.len() > EMPTY_DUMP_BYTES))
 }
 
-/// Whether a new group has other users than the first, and both replicate their users. Warns of users that may
-/// stay different.
-fn needs_users(nodes: &mut Nodes, group: &View, first: &View) -> io::Result<bool> {
+/// Describes how an empty group gets the users of an existing cluster, if they differ and both replicate their users.
+/// Warns of users that may stay different.
+fn plan_users(nodes: &mut Nodes, group: &View, first: &View) -> io::Result<Option<String>> {
     let mut read = |node: &View| {
         nodes.with(&node.address, |client| {
             let setting = client.request(&["CONFIG", "GET", "group-replicate-acl"])?;
@@ -202,11 +202,14 @@ fn needs_users(nodes: &mut Nodes, group: &View, first: &View) -> io::Result<bool
     };
     let fault = match (read(first)?, read(group)?) {
         ((None, _), _) | (_, (None, _)) => "cannot be compared by ACL LIST with",
-        ((ours, _), (theirs, _)) if ours == theirs => return Ok(false),
-        ((_, true), (_, true)) => return Ok(true),
+        ((ours, _), (theirs, _)) if ours == theirs => return Ok(None),
+        ((Some(ours), true), (Some(theirs), true)) if first.is_in_cluster() && !group.has_keys() => {
+            let deleted: String = surplus(&theirs, &ours).map(|name| format!(", and delete '{name}'")).collect();
+            return Ok(Some(format!("give '{}' the users of '{}'{deleted}", group.name, first.name)));
+        }
         _ => "differ from",
     };
-    writeln!(io::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name).map(|()| false)
+    writeln!(io::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name).map(|()| None)
 }
 
 fn replace_users(client: &mut Client, wanted: &[String]) -> io::Result<()> {
@@ -214,6 +217,9 @@ fn replace_users(client: &mut Client, wanted: &[String]) -> io::Result<()> {
     for line in wanted.iter().filter(|line| !existing.contains(line)) {
         accepted(users::set(client, line)?)?;
     }
-    let mut others = existing.iter().map(|line| users::name_in(line)).filter(|name| !users::has_user(wanted, name));
-    others.try_for_each(|name| client.run(&format!("ACL DELUSER {name}")).map(drop))
+    surplus(&existing, wanted).try_for_each(|name| client.run(&format!("ACL DELUSER {name}")).map(drop))
+}
+
+fn surplus<'a>(existing: &'a [String], wanted: &[String]) -> impl Iterator<Item = &'a str> {
+    existing.iter().map(|line| users::name_in(line)).filter(|name| !users::has_user(wanted, name))
 }

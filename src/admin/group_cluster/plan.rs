@@ -10,7 +10,9 @@ use crate::cluster::groups::MAX_RANGES;
 use crate::slots::{Ranges, SLOTS};
 
 const ALL_SLOTS: usize = SLOTS as usize;
-/// A group counts as level within this fraction of the mean weight.
+/// An excess over the mean weight that may be an error of the estimate.
+const LEVEL_TOLERANCE_PERCENT: u64 = 5;
+/// Levelling ends within this fraction of the mean weight.
 const LEVEL_PRECISION: u64 = 200;
 /// Each slot that is too heavy to move splits a range. This limits the ranges of one move.
 const MAX_LEVEL_RANGES: usize = 16;
@@ -91,6 +93,9 @@ impl Layout {
         let (mean, order) = (weights.of(&Ranges::all()) / self.slots.len() as u64, self.by_name());
         let mut loads: Vec<u64> = self.slots.iter().map(|slots| weights.of(slots)).collect();
         let mut moves = Vec::new();
+        if loads.iter().all(|load| *load <= mean + mean * LEVEL_TOLERANCE_PERCENT / 100) {
+            return moves;
+        }
         for (&from, &to) in order.iter().flat_map(|from| order.iter().map(move |to| (from, to))) {
             let mut room = loads[from].saturating_sub(mean).min(mean.saturating_sub(loads[to]));
             let (mut slots, least) = (Ranges::default(), mean / LEVEL_PRECISION);

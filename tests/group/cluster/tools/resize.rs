@@ -165,7 +165,7 @@ fn a_new_group_gets_the_users_of_the_cluster() {
         cluster.conn(0).ok(line);
     }
     cluster.groups.push(cluster.prepare_group("g1", &directives).started());
-    assert_says(&run(&create_line(&cluster, "")), "replace the users of 'g1'");
+    assert_says(&run(&create_line(&cluster, "")), "give 'g1' the users of 'g0', and delete 'former'");
     assert_eq!(cluster.conn(1).ok("ACL LIST"), cluster.conn(0).ok("ACL LIST"));
 }
 
