@@ -51,12 +51,11 @@ pub(super) fn backup_command() -> Command {
 pub(super) fn restore_command() -> Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     command("restore", "Loads a backup into an empty node, group or cluster of any size.", "The backup").args([
-        Arg::new("group").long("group").value_name("NAME").help("Restore only this group's slots"),
         Arg::new("slots")
             .long("slots")
             .value_name("FIRST-LAST,...")
-            .conflicts_with("group")
-            .help("Restore only these slots"),
+            .value_parser(restore::parse_slots)
+            .help("Restore only these slots, such as those of a lost group"),
         flag("merge").help("Accept a target with keys. They keep their values, but deleted keys return"),
         flag("dry-run").help("Check the backup and the target, and stop"),
     ])

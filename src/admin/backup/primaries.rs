@@ -18,7 +18,7 @@ pub(super) struct Node {
     pub options: Options,
     /// The name of its group, or else its address.
     pub name: String,
-    /// Changes with each restart and election, after which acknowledged writes may be missing.
+    /// Changes with each restart, election and promotion, after which acknowledged writes may be missing.
     pub identity: String,
     /// The slots whose latest values it has. A node outside groups and clusters has all, even as a replica.
     pub slots: Ranges,
@@ -42,7 +42,9 @@ impl Node {
         let mut node = Node {
             options: options.clone(),
             name: group.map_or_else(|| options.address(), Into::into),
-            identity: format!("{} {}", info.get("run_id").unwrap_or_default(), info.number("group_epoch")),
+            identity: ["run_id", "group_epoch", "master_replid2"]
+                .map(|name| info.get(name).unwrap_or_default())
+                .join(" "),
             slots: Ranges::all(),
             is_replica: info.get("role") != Some("master"),
             keys: info.sum_over_databases("keys"),

@@ -22,8 +22,8 @@ const MAX_PASSES: usize = 4;
 pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     let (folder, mut deployment) = super::start(matches)?;
     let manifest = Manifest::read(&folder)?;
-    let chosen = chosen_slots(matches, &manifest, &mut deployment)?;
-    let slots = chosen.clone().unwrap_or_else(Ranges::all);
+    let chosen = matches.get_one::<Ranges>("slots");
+    let slots = chosen.cloned().unwrap_or_else(Ranges::all);
     let job = Job { mark: Mark::of(&manifest, &slots), folder, manifest, slots, merges: matches.get_flag("merge") };
     let contents = job.inspect()?;
     let targets = deployment.with_primaries(|nodes| job.check_targets(nodes, &contents))?;
@@ -44,25 +44,9 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     writeln!(io::stdout(), "The restore is complete")
 }
 
-fn chosen_slots(matches: &ArgMatches, manifest: &Manifest, deployment: &mut Deployment) -> io::Result<Option<Ranges>> {
-    if let Some(text) = matches.get_one::<String>("slots") {
-        let slots = Ranges::parse(text.split([',', ';', ' ']).filter(|range| !range.is_empty()));
-        return slots
-            .filter(|it| !it.is_empty())
-            .map(Some)
-            .ok_or(refusal("--slots needs ranges such as 0-99,200-16383"));
-    }
-    let Some(name) = matches.get_one::<String>("group") else { return Ok(None) };
-    let parts = manifest.parts.iter().filter(|part| part.source == *name);
-    let saved = parts.fold(Ranges::default(), |slots, part| slots.union(&part.slots));
-    deployment.with_primaries(|nodes| match nodes.iter().find(|node| node.name == *name && !node.slots.is_empty()) {
-        Some(node) if node.slots == saved => Ok(Some(saved.clone())),
-        Some(Node { slots, .. }) => Err(refusal(format!(
-            "Group '{name}' has other slots than in the backup. Use --slots with those whose keys were lost.\n\
-             Now:{slots}\nIn the backup:{saved}"
-        ))),
-        None => Err(refusal(format!("The target has no group '{name}' with slots"))),
-    })
+pub(super) fn parse_slots(text: &str) -> Result<Ranges, &'static str> {
+    let slots = Ranges::parse(text.split([',', ';', ' ']).filter(|range| !range.is_empty()));
+    slots.filter(|slots| !slots.is_empty()).ok_or("expected ranges such as 0-99,200-16383")
 }
 
 struct Job {
@@ -155,9 +139,12 @@ impl Job {
             let mut upload = Upload::new(deployment);
             self.read("keys", |it, path| if let Entry::Key(key) = it { upload.add(&key, path) } else { Ok(()) })?;
             upload.flush()?;
-            let after: Vec<Node> =
-                deployment.with_primaries(|nodes| Ok(self.targets_among(nodes).cloned().collect()))?;
-            if before.iter().map(|node| &node.identity).eq(after.iter().map(|node| &node.identity)) {
+            let (after, has_marks) = deployment.with_primaries(|nodes| {
+                let after: Vec<Node> = self.targets_among(nodes).cloned().collect();
+                let marks = after.iter().map(|node| node.with(|client| self.mark.is_on(client)));
+                marks.collect::<io::Result<Vec<bool>>>().map(|marks| (after, !marks.contains(&false)))
+            })?;
+            if has_marks && before.iter().map(|node| &node.identity).eq(after.iter().map(|node| &node.identity)) {
                 return before.iter().zip(&after).try_for_each(warn_of_evictions);
             }
             writeln!(io::stdout(), "The primaries have changed, so the keys are sent again")?;

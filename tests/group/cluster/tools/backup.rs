@@ -78,14 +78,12 @@ fn a_lost_group_gets_its_slots_and_keys_back() {
     }
     cluster[2].settle();
     assert_fails(&create_line(&cluster, "--wait 1"), "--replace-lost");
-    run(&create_line(&cluster, "--replace-lost"));
+    assert_says(&run(&create_line(&cluster, "--replace-lost")), &format!("--slots {}\n", ranges[2]));
     assert_eq!(fields(&cluster, "ranges"), ranges);
     let restore = line("restore", &folder, &cluster[1]);
     assert_fails(&restore, "'g1' already has");
-    run(&format!("{restore} --group g2"));
+    run(&format!("{restore} --slots {}", ranges[2]));
     assert_eq!([0, 2].map(|group| cluster.conn(group).ok("DBSIZE").int()), [0, keys]);
     run(&format!("{restore} --slots {}", ranges[0]));
     count_to(&cluster, 2);
-    cluster.move_slots(0, 2, 0..=99);
-    assert_fails(&format!("{restore} --group g2 --merge"), "other slots than in the backup");
 }
