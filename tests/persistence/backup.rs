@@ -150,3 +150,13 @@ fn a_target_that_restarts_gets_all_keys_again() {
     assert_says(&tool.finish(0), "sent again");
     assert_eq!(successor.conn().ok("DBSIZE").int(), 300_000);
 }
+
+#[test]
+fn a_backup_of_the_first_format_is_restored() {
+    let target = node();
+    run(&format!("restore tests/upgrade/backup-1 -p {}", target.port));
+    let mut conn = target.conn();
+    assert_eq!(conn.ok("PEXPIRETIME key").int(), 99_999_999_999_999);
+    conn.ok("AUTH app secret");
+    assert_eq!(conn.ok("GET key").text(), "value");
+}
