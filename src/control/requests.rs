@@ -153,6 +153,10 @@ impl ControlExecutor {
                     self.drive_primary(io, over);
                 }
             }
+            ControlRequest::LogRepair { id, commands, answer } => {
+                let repair = self.replica.repair_of(id);
+                answer.send(io, repair.is_some_and(|repair| repair.log(commands.as_deref())));
+            }
             ControlRequest::Verify { client_id, timeout_ms, answer } => {
                 self.begin_verification(io, client_id, timeout_ms, answer)
             }

@@ -20,7 +20,7 @@ pub(crate) struct Exported<'a> {
 }
 
 impl<'a> Exported<'a> {
-    fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Exported<'a> {
+    pub(super) fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Exported<'a> {
         let access = policy.map_or(Access::Unknown, |policy| policy.saved_access(entry.clock(), now_ms));
         Exported { db, key: entry.key(), value: entry.value(), expire_at_ms: entry.expire_at_ms(), access }
     }

@@ -8,7 +8,7 @@ use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
 use super::space::Garbage;
 use super::table::Table;
-use super::{Keyspace, Kind, NameQueue, NewCollection, NewStr, ValueRef};
+use super::{Exported, Keyspace, Kind, NameQueue, NewCollection, NewStr, ValueRef};
 use crate::rdb::Access;
 use crate::slots::SlotSet;
 use crate::types::Object;
@@ -26,6 +26,13 @@ pub struct Incoming {
 /// Error: the key already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicate;
+
+/// A change that [`Keyspace::merge_some`] makes.
+#[derive(Clone, Copy)]
+pub(crate) enum MergedKey<'a> {
+    Removed { db: usize, key: &'a [u8] },
+    Stored(Exported<'a>),
+}
 
 impl Incoming {
     pub fn databases(&self) -> usize {
@@ -150,7 +157,13 @@ impl Keyspace {
 
     /// Removes the keys with the `stale` names from all databases, and then moves the keys of `incoming` here. Handles
     /// about `budget` keys, and returns whether more are left. No other shard may be borrowing a key.
-    pub(crate) fn merge_some(&mut self, stale: &mut NameQueue, incoming: &mut Incoming, budget: usize) -> bool {
+    pub(crate) fn merge_some(
+        &mut self,
+        stale: &mut NameQueue,
+        incoming: &mut Incoming,
+        budget: usize,
+        mut on_change: impl FnMut(MergedKey<'_>),
+    ) -> bool {
         let used: Vec<usize> = (0..self.tables.len()).filter(|db| self.tables[*db].len() > 0).collect();
         let mut spent = 0;
         while spent < budget {
@@ -158,7 +171,8 @@ impl Keyspace {
             if let Some(name) = stale.pop() {
                 let hash = self.hasher.hash(name);
                 if self.slots.contains(hash.slot) {
-                    used.iter().for_each(|db| self.remove_if_present(*db, hash, name));
+                    let removed = used.iter().filter(|db| self.remove_if_present(**db, hash, name));
+                    removed.for_each(|&db| on_change(MergedKey::Removed { db, key: name }));
                     spent += used.len();
                 }
             } else if let Some(segment) = incoming.tables.last_mut().and_then(Table::pop_segment) {
@@ -168,6 +182,7 @@ impl Keyspace {
                 for entry in segment.into_entries() {
                     let hash = self.hasher.hash(entry.key());
                     self.remove_if_present(db, hash, entry.key());
+                    on_change(MergedKey::Stored(Exported::of(db, &entry, None, 0)));
                     self.insert(db, hash, entry);
                 }
             } else if incoming.tables.pop().is_none() {
@@ -178,10 +193,8 @@ impl Keyspace {
         true
     }
 
-    fn remove_if_present(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
-        if let Some(place) = self.tables[db].find(hash, key) {
-            self.remove(db, place, hash);
-        }
+    fn remove_if_present(&mut self, db: usize, hash: KeyHash, key: &[u8]) -> bool {
+        self.tables[db].find(hash, key).map(|place| self.remove(db, place, hash)).is_some()
     }
 
     /// Switches to a loaded dataset in constant time, and returns the old one for the caller to free. No other shard

@@ -66,6 +66,7 @@ pub use expiry::{ExpireProgress, ExpiryMode};
 pub(crate) use export::Exported;
 pub use hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 pub(crate) use lent_table::LentTable;
+pub(crate) use loading::MergedKey;
 pub use loading::{Duplicate, Incoming};
 pub use names::{MAX_NAME_BYTES, MAX_NAME_SET_BYTES};
 pub(crate) use names::{NameQueue, NameSet, take_name};

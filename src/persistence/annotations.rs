@@ -35,6 +35,13 @@ pub(crate) fn select_command(db: u64) -> Vec<u8> {
     command
 }
 
+/// Returns the annotation that records the replication position at the start of an incremental AOF file.
+pub(crate) fn position_annotation(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
+    let mut head = Vec::new();
+    Annotation::Position(StreamPosition { db: db.into(), replication_id, offset }).write(&mut head);
+    head
+}
+
 impl<'a> Annotation<'a> {
     /// Appends the annotation's line to `out`. A `Position` is followed by the SELECT command for its database, if
     /// needed.

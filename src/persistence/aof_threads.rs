@@ -18,8 +18,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use tracing::warn;
+
 use super::bounds_file::{BoundsFile, Line};
 use super::checksums::{Checksum, part_head};
+use super::patch::Patch;
 use crate::persistence::{Annotation, AppendOnly, Disk};
 use crate::resp::Out;
 use crate::runtime::{Signal, spawn_helper};
@@ -98,6 +101,13 @@ pub(crate) enum Job {
         at: u64,
         base: u64,
     },
+    /// Takes the file, which must end at offset `from`, to the position that `head` names.
+    Patch {
+        patch: Patch,
+        from: u64,
+        head: Vec<u8>,
+        at: u64,
+    },
     FinishBase {
         base: u64,
     },
@@ -122,7 +132,11 @@ impl Job {
             Job::Append { sync: Sync::Yes, .. } => "aof-fsync-always",
             Job::Append { sync: Sync::AfterReport, .. } | Job::Recover => "aof-fsync",
             Job::Append { sync: Sync::No, .. } => "aof-write",
-            Job::Begin { .. } | Job::Increment { .. } | Job::FinishBase { .. } | Job::AbandonBase => "aof-rename",
+            Job::Begin { .. }
+            | Job::Increment { .. }
+            | Job::Patch { .. }
+            | Job::FinishBase { .. }
+            | Job::AbandonBase => "aof-rename",
         }
     }
 }
@@ -147,6 +161,8 @@ pub enum Outcome {
     BaseAt(PathBuf),
     BaseFinished,
     BaseAbandoned,
+    /// Whether the file has the patch. Otherwise it needs a new base.
+    Patched(bool),
     /// The stream offset at which the repaired file ends.
     Recovered(u64),
 }
@@ -475,6 +491,14 @@ impl FileState {
         Ok(self.appended.offset)
     }
 
+    fn patch(&mut self, patch: &Patch, from: u64, position: &[u8], at: u64) -> io::Result<()> {
+        let files = self.files.as_mut().filter(|_| self.broken.is_none() && self.appended.offset == from);
+        let files = files.ok_or_else(|| io::Error::other("the file lacks earlier writes"))?;
+        let head = patch.write(&self.appended.sum, from.max(at) + 1, position, |parts| files.add_together(parts))?;
+        *self = FileState::new(self.files.take(), FileEnd::after_head(&head, at));
+        Ok(())
+    }
+
     /// Runs any job other than an append.
     fn run(&mut self, job: Job, names: &Names) -> (Option<u64>, Result<Outcome, String>) {
         let text = |error: io::Error| error.to_string();
@@ -515,6 +539,11 @@ impl FileState {
             (Job::AbandonBase, files) => {
                 files.iter_mut().for_each(AppendOnly::abandon_base);
                 (None, Ok(Outcome::BaseAbandoned))
+            }
+            (Job::Patch { patch, from, head, at }, _) => {
+                let result = self.patch(&patch, from, &head, at);
+                let result = result.inspect_err(|error| warn!("The repair cannot be appended to the AOF: {error}"));
+                (None, Ok(Outcome::Patched(result.is_ok())))
             }
             (Job::Recover, _) => (None, self.recover().map(Outcome::Recovered).map_err(text)),
             (Job::Append { .. }, _) => unreachable!("appends are handled by Common::next"),

@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::annotations::position_annotation;
 use super::aof_threads::{AofThreads, Completion, FileEnd, Job, MAX_CONCURRENT_SYNCS, Names, Outcome, Sync};
 use super::checksums::Checksum;
+use super::patch::Patch;
 use crate::base::transit::{Headroom, SMALL_BYTES};
 use crate::config::AppendFsync;
 use crate::journal::stream::Stream;
@@ -359,6 +361,17 @@ impl AofWriter {
         self.failed = None;
     }
 
+    /// Continues a suspended file, which has had all data up to offset `from`, with `patch` and the new `stream`.
+    pub(crate) fn resume_with(&mut self, patch: Patch, from: u64, stream: &Stream, db: u16) {
+        let at = stream.offset();
+        // The offsets of the old history mean nothing in the new one.
+        self.in_flight.iter_mut().for_each(|flight| flight.end = at);
+        self.marks.clear();
+        (self.submitted, self.synced, self.command_boundary, self.follows) = (at, at, at, true);
+        let head = position_annotation(stream.history().id(), at, db);
+        self.submit_tracked(Job::Patch { patch, from, head, at }, 0, false);
+    }
+
     // The stream
 
     /// Records in `marks` that a journal batch ends at the stream's current offset.
@@ -511,6 +524,11 @@ impl AofWriter {
                 self.id.clear();
                 self.repair = RepairState::None;
                 false
+            }
+            Ok(Outcome::Patched(has_patch)) => {
+                self.follows &= has_patch;
+                self.has_base = self.follows;
+                true
             }
             Ok(_) => {
                 if !done.is_broken && self.repair == RepairState::None {

@@ -36,6 +36,7 @@ pub(crate) mod leftovers;
 pub(crate) mod lock;
 pub(crate) mod manifest;
 pub(crate) mod page_cache;
+pub(crate) mod patch;
 pub(crate) mod schedule;
 pub(crate) mod side_files;
 #[cfg(test)]

@@ -55,3 +55,4 @@ pub(crate) use feed::{Feed, Part, PartRequest};
 pub(crate) use inherited::{Inherited, Note, is_note};
 pub(crate) use intake::Intake;
 pub(crate) use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Protocol, Step, Subcommand, Timeouts};
+pub(crate) use values::write_restore;

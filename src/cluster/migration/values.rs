@@ -58,7 +58,7 @@ pub(super) fn write_key(out: &mut LogBatch, exported: Exported<'_>) -> Option<Co
     None
 }
 
-fn write_restore(out: &mut LogBatch, Exported { db, key, value, expire_at_ms, access }: Exported<'_>) {
+pub(crate) fn write_restore(out: &mut LogBatch, Exported { db, key, value, expire_at_ms, access }: Exported<'_>) {
     let payload = rdb::dump_exactly(value, Compression::None);
     let (mut expiry, mut digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let expiry = expiry.format(expire_at_ms.map_or(0, |at_ms| at_ms.max(1))).as_bytes();

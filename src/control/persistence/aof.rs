@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::{Failure, Files, Purpose, aof_names, observe_latency};
 use crate::base::clock;
+use crate::base::swarm::rare_path;
 use crate::config::{AppendFsync, Config};
 use crate::control::collector::Demand;
 use crate::control::replication::primary::io::PrimarySide;
@@ -15,6 +16,7 @@ use crate::control::{ControlExecutor, Env, release_replies};
 use crate::journal::stream::Stream;
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
+use crate::persistence::patch::Patch;
 use crate::persistence::schedule::Retry;
 use crate::shard::ShardIo;
 
@@ -43,6 +45,27 @@ impl Files {
             Err(error) => warn!("The append-only file cannot be started: {error}"),
         }
         self.publish_disk_errors(io, env);
+    }
+
+    /// Continues the append-only file after a sync. `repair` has its commands, and the old offset to which they apply.
+    /// Without them the file needs a new base, for which a promoted node's writers wait under `appendfsync always`.
+    pub(in crate::control) fn resume_after_sync(
+        &mut self,
+        io: &mut ShardIo,
+        env: &Env,
+        primary: &mut PrimarySide,
+        repair: Option<(Patch, u64)>,
+        db: u16,
+    ) {
+        let Some(log) = &mut self.log else { return };
+        if let Some((patch, from)) = repair {
+            rare_path!("a repair is appended");
+            log.resume_with(patch, from, primary.machine.stream(), db);
+            // Another server may not know the format of a payload, and would skip its key.
+            self.is_rewrite_scheduled = true;
+        }
+        self.moving = env.config.syncs_always().then(|| env.shared.sequencer.next());
+        self.on_aof_progress(io, env, primary);
     }
 
     /// Returns how soon the append-only file needs new writes.

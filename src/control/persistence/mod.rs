@@ -80,8 +80,8 @@ pub(crate) struct Files {
     log: Option<AofWriter>,
     /// Commands waiting for the append-only file to be synced; at most one per client.
     log_waits: Vec<LogWait>,
-    /// Set while the append-only file is being recreated in a new `dir`. The old file contains all journal batches
-    /// below this number.
+    /// Set while the append-only file is being recreated, in a new `dir` or after a sync. The journal batches from this
+    /// number on are in no file that a start would load.
     moving: Option<u64>,
     /// Whether `appendonly` is off and the AOF writer in `log` exists only to serve one BGREWRITEAOF.
     rewrites_only: bool,

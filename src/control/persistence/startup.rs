@@ -15,13 +15,13 @@ use tracing::{info, warn};
 
 use super::{Names, aof_names};
 use crate::config::Config;
+use crate::persistence::annotations::position_annotation;
 use crate::persistence::append_only::manifest_path;
 use crate::persistence::check::trial;
 use crate::persistence::checksums::{Checksum, part_head};
 use crate::persistence::manifest::Manifest;
 use crate::persistence::verify::{self, Scope};
-use crate::persistence::{Annotation, AppendOnly, Disk, Kind, Lock, Part, leftovers, side_files};
-use crate::rdb::StreamPosition;
+use crate::persistence::{AppendOnly, Disk, Kind, Lock, Part, leftovers, side_files};
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
 use crate::types::byte_text;
@@ -174,13 +174,6 @@ fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
          the node, move {folder} away, and rename {side} to {name}. Otherwise remove {side}."
     );
     Ok(())
-}
-
-/// Returns the annotation that records the replication position at the start of an incremental AOF file.
-pub(super) fn position_annotation(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
-    let mut head = Vec::new();
-    Annotation::Position(StreamPosition { db: db.into(), replication_id, offset }).write(&mut head);
-    head
 }
 
 /// Creates an append-only file whose base is a copy of the snapshot, so that it holds the whole data set from the

@@ -208,7 +208,7 @@ impl<S: Storage> AppendOnly<S> {
             self.write_file(&self.names.creation_marker(), b"")?;
             self.storage.sync_folder(&self.names.folder)?;
         }
-        self.add_increment(head)
+        self.add_increments(&[&[head]])
     }
 
     /// Returns the base and incremental files in load order.
@@ -354,27 +354,47 @@ impl<S: Storage> AppendOnly<S> {
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<()> {
         // Sync the current file first, because only the last file may end with a partial write after a power loss.
         self.sync()?;
-        self.add_increment(head)
+        self.add_increments(&[&[head]])
     }
 
-    fn add_increment(&mut self, head: &[u8]) -> io::Result<()> {
-        let number = self.next_increment;
-        let entry = Entry { name: self.names.increment(number), sequence: number };
-        let file = self.write_file(&self.names.path_in_folder(&entry.name), head)?;
-        // The file must be durable before the manifest lists it.
-        self.storage.sync_folder(&self.names.folder)?;
-        let len = head.len() as u64;
-        self.increments.push(ListedFile { entry, kind: Kind::Commands, len });
-        if let Err(error) = self.write_manifest() {
-            self.increments.pop();
-            return Err(error);
-        }
-        self.next_increment += 1;
-        self.tail = Some(OpenIncrement { file, synced: len, state: IncrementState::Sound });
+    /// Syncs the current incremental file, and adds one for each list of pieces. A crash leaves all of them or none.
+    pub(super) fn add_together(&mut self, contents: &[&[&[u8]]]) -> io::Result<()> {
+        self.sync()?;
+        // Beside an unfinished base, the next start removes the files that the manifest does not list.
+        self.write_file(&self.names.new_base(), b"")?;
+        let result = self.add_increments(contents).and_then(|()| self.sync_manifest());
+        self.abandon_base();
+        result
+    }
+
+    fn add_increments(&mut self, contents: &[&[&[u8]]]) -> io::Result<()> {
+        let listed = self.increments.len();
+        self.tail = self.write_increments(contents).inspect_err(|_| {
+            for unlisted in self.increments.drain(listed..) {
+                // A file that remains is a leftover.
+                let _ = self.storage.remove(&self.names.path_in_folder(&unlisted.entry.name));
+            }
+        })?;
+        self.next_increment += contents.len() as u64;
         self.generation += 1;
         // If syncing the manifest fails here, the next sync of the file retries it and reports any error.
         let _ = self.sync_manifest();
         Ok(())
+    }
+
+    /// Writes and lists the next incremental files. Returns the last one.
+    fn write_increments(&mut self, contents: &[&[&[u8]]]) -> io::Result<Option<OpenIncrement<S::File>>> {
+        let mut last = None;
+        for (pieces, sequence) in contents.iter().zip(self.next_increment..) {
+            let (name, len) = (self.names.increment(sequence), pieces.iter().map(|piece| piece.len() as u64).sum());
+            let path = self.names.path_in_folder(&name);
+            self.increments.push(ListedFile { entry: Entry { name, sequence }, kind: Kind::Commands, len });
+            let file = self.write_pieces(&path, pieces)?;
+            last = Some(OpenIncrement { file, synced: len, state: IncrementState::Sound });
+        }
+        // The files must be durable before the manifest lists them.
+        self.storage.sync_folder(&self.names.folder)?;
+        self.write_manifest().map(|()| last)
     }
 
     /// Returns the path at which to write a new base file with [`super::SnapshotFile::at`]. The base must hold the data
@@ -542,8 +562,12 @@ impl<S: Storage> AppendOnly<S> {
 
     /// Creates a file with `bytes` and syncs it. The directory entry is not synced.
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<S::File> {
+        self.write_pieces(name, &[bytes])
+    }
+
+    fn write_pieces(&self, name: &str, pieces: &[&[u8]]) -> io::Result<S::File> {
         let mut file = self.storage.create(name)?;
-        write_all(&self.storage, &mut file, &[bytes])?;
+        write_all(&self.storage, &mut file, pieces)?;
         self.storage.sync(&mut file)?;
         Ok(file)
     }

@@ -15,6 +15,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::BUSY_RETRY;
+use crate::shard::loading::install_repair;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
@@ -71,6 +72,8 @@ pub(crate) enum BarrierWork {
     FinishRepair {
         id: u64,
         keys: Arc<AtomicU64>,
+        /// Whether the append-only file needs the changes as commands.
+        logs: bool,
     },
     /// Drop the partly loaded data.
     AbortLoading {
@@ -96,10 +99,8 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
             _ => lock_all(&core).await.map(Ok),
         };
         let Some(lock) = locked else { return };
-        if let BarrierWork::FinishRepair { id, .. } = work {
-            while on_all(&core, move |shard, _| shard.install_some_of_repair(id)).await.contains(&true) {
-                core.tasks.turn().await;
-            }
+        if let BarrierWork::FinishRepair { id, logs, .. } = work {
+            install_repair(&core, id, logs).await;
         }
         let marker = if let BarrierWork::BeginDigest { marker, .. } = &work { marker.clone() } else { None };
         let flushes = matches!(work, BarrierWork::BeginLoading { flushes: true, .. });

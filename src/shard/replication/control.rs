@@ -12,6 +12,7 @@ use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
 use crate::group::catalog::{Document, Receipt, Version};
+use crate::journal::log::LogBatch;
 use crate::keyspace::DataDigest;
 use crate::observe::replication::Status;
 use crate::observe::verification::Verification;
@@ -230,6 +231,8 @@ pub(crate) enum ControlRequest {
     ApplyFailed { command: String, error: Vec<u8> },
     /// A shard could not continue its part of a snapshot.
     SnapshotFailed { id: u64, error: String },
+    /// The changes in one step of a repair, or `None` if they are too large. Answered with whether more are wanted.
+    LogRepair { id: u64, commands: Option<Vec<LogBatch>>, answer: Answer<bool> },
     /// GROUP VERIFY. The error is the reply.
     Verify { client_id: u64, timeout_ms: u64, answer: Answer<Result<Verification, String>> },
     /// The client of a GROUP VERIFY has left.

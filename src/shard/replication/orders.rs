@@ -212,7 +212,7 @@ impl Shard {
             BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
             BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),
             BarrierWork::FinishLoading { id } => self.finish_loading(io, id),
-            BarrierWork::FinishRepair { id, ref keys } => {
+            BarrierWork::FinishRepair { id, ref keys, .. } => {
                 self.finish_repair(io, id);
                 keys.fetch_add(self.data.key_count() as u64, Ordering::Relaxed);
             }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use super::startup::{StartupFiles, position_annotation};
+use super::startup::StartupFiles;
 use super::{Files, Saved, aof_names};
 use crate::base::clock::Now;
 use crate::base::random::random_hex;
@@ -519,7 +519,7 @@ impl ControlExecutor {
             // Record database 0 on a primary, which sends a SELECT before its first write anyway. A replica continues
             // in the database that its primary's stream had selected.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
-            let head = position_annotation(history.id(), history.offset(), database);
+            let head = annotations::position_annotation(history.id(), history.offset(), database);
             let sum = reopen(&mut files, proven, &head, is_placed).unwrap_or_else(|error| {
                 exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"))
             });

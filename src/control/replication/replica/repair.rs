@@ -17,22 +17,34 @@ use super::sync::SyncStep;
 use crate::base::memory;
 use crate::base::transit::Headroom;
 use crate::config::Config;
-use crate::control::ControlExecutor;
+use crate::control::{ControlExecutor, Env};
+use crate::journal::log::LogBatch;
+use crate::persistence::patch::Patch;
 use crate::shard::ShardIo;
 use crate::shard::barrier::BarrierWork;
 
+/// The most bytes of commands that a repair adds to the append-only file. They are written and synced in one step.
+const MAX_PATCH_BYTES: usize = 256 << 20;
+
 /// A repair whose snapshot is arriving.
-pub(super) struct RepairLoad {
+pub(crate) struct RepairLoad {
     pub primary_keys: u64,
     installed_keys: Arc<AtomicU64>,
     /// The most memory that the old data and the loaded keys may take together.
     max_data_bytes: usize,
+    /// The changes so far, while the append-only file can be continued with them.
+    patch: Option<Patch>,
 }
 
 impl RepairLoad {
-    pub(super) fn new(primary_keys: u64) -> RepairLoad {
+    pub(super) fn new(primary_keys: u64, config: &Config) -> RepairLoad {
         let max_data_bytes = memory::data_bytes() + Headroom::now().half();
-        RepairLoad { primary_keys, installed_keys: Arc::default(), max_data_bytes }
+        RepairLoad {
+            primary_keys,
+            installed_keys: Arc::default(),
+            max_data_bytes,
+            patch: config.appendonly.then(Patch::default),
+        }
     }
 
     pub(super) fn check_memory(&self) -> SyncStep {
@@ -44,7 +56,26 @@ impl RepairLoad {
     }
 
     pub(super) fn installation(&self, id: u64) -> BarrierWork {
-        BarrierWork::FinishRepair { id, keys: self.installed_keys.clone() }
+        BarrierWork::FinishRepair { id, keys: self.installed_keys.clone(), logs: self.patch.is_some() }
+    }
+
+    /// Adds the commands of one step of the installation. Returns whether the patch is still complete.
+    pub(crate) fn log(&mut self, commands: Option<&[LogBatch]>) -> bool {
+        self.patch = self.patch.take().zip(commands).and_then(|(mut patch, commands)| {
+            commands.iter().for_each(|batch| patch.add(batch));
+            (patch.bytes() <= MAX_PATCH_BYTES.min(Headroom::now().half())).then_some(patch)
+        });
+        self.patch.is_some()
+    }
+
+    /// Returns the commands of the installed repair, if they are complete and this node could load them.
+    pub(super) fn take_patch(&mut self, env: &Env) -> Option<Patch> {
+        let can_load = ["del", "restore", "function"].iter().all(|name| env.commands.find(name.as_bytes()).is_some());
+        let (mut patch, mut libraries) = (self.patch.take().filter(|_| can_load)?, LogBatch::default());
+        libraries.words(0, &[b"FUNCTION", b"FLUSH"]);
+        env.shared.library_codes().iter().for_each(|code| libraries.words(0, &[b"FUNCTION", b"LOAD", code]));
+        patch.add(&libraries);
+        Some(patch)
     }
 
     pub(super) fn check_installed(&self) -> SyncStep {

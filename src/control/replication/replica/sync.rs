@@ -214,12 +214,17 @@ impl ReplicaSide {
         self.sync.as_ref().is_some_and(|sync| sync.repair.is_some())
     }
 
+    pub(crate) fn repair_of(&mut self, id: u64) -> Option<&mut RepairLoad> {
+        self.sync_of(id)?.repair.as_mut()
+    }
+
     /// Starts a sync, because the primary has announced a snapshot for `position`.
     pub(super) fn on_sync_announced(&mut self, config: &Config, position: Option<Position>) {
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
         let mut loader = Loader::new(self.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
         let id = self.next_load_id();
-        let repair = self.link.as_ref().and_then(|link| link.repair.announced_keys()).map(RepairLoad::new);
+        let keys = self.link.as_ref().and_then(|link| link.repair.announced_keys());
+        let repair = keys.map(|keys| RepairLoad::new(keys, config));
         loader.is_repair = repair.is_some();
         self.sync = Some(Sync { repair, ..Sync::new(id, position, loader) });
     }
@@ -589,6 +594,10 @@ impl ControlExecutor {
         let Some((Position { id, offset }, database)) = self.replica.position_state.finish_replacement() else {
             return;
         };
+        // Only a base can record that the data may have local writes.
+        let may_patch = self.files.has_complete_aof() && !self.replica.may_have_local_writes;
+        let patch = self.replica.sync.as_mut().and_then(|sync| sync.repair.as_mut()?.take_patch(&self.env));
+        let patch = patch.zip(may_patch.then(|| self.primary.machine.stream().offset()));
         self.on_data_replaced(io);
         self.files.on_data_synchronised(&self.env.config);
         self.migrations.forget_inherited(&mut self.replica);
@@ -598,6 +607,7 @@ impl ControlExecutor {
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.replica.reset_stream_to(&self.env.config, offset, database);
         (self.replica.sync, self.replica.has_loaded_data) = (None, true);
+        self.files.resume_after_sync(io, &self.env, &mut self.primary, patch, database);
         self.replica.obstacle = None;
         self.replica.take_early_stream();
         self.replica.note_in_sync();

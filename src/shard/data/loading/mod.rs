@@ -17,6 +17,8 @@ mod repair;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+pub(crate) use repair::install_repair;
+
 use super::Data;
 use super::snapshot::key_delay;
 use crate::commands::Error;
