@@ -23,6 +23,8 @@ pub(super) struct CutRequest {
     pub format: SnapshotFormat,
     /// Whether the shards must log all writes that follow the snapshot.
     pub logs: bool,
+    /// Whether this is a repair during a save.
+    pub is_beside_save: bool,
 }
 
 /// The position of a snapshot's cut (the logical moment that it captures), and metadata about the data set at that
@@ -40,9 +42,12 @@ type SnapshotStartedCallback = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo
 impl CutRequest {
     /// Queues the barrier at which all shards start the snapshot.
     fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: SnapshotStartedCallback) {
-        let CutRequest { id, format, logs } = self;
+        let CutRequest { id, format, logs, is_beside_save } = self;
         let stats = Arc::new(CutStats::new(config.databases as usize));
-        let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone(), walks: Default::default() };
+        let begin = match is_beside_save {
+            true => BarrierWork::CopyKeys { id, stats: stats.clone() },
+            false => BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone(), walks: Default::default() },
+        };
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
             let at = if executor.replica.is_stream_paused() && executor.roles.is_replica(&executor.replica) {
                 let offset = executor.primary.machine.stream().offset();

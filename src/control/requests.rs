@@ -157,6 +157,7 @@ impl ControlExecutor {
                 let repair = self.replica.repair_of(id);
                 answer.send(io, repair.is_some_and(|repair| repair.log(commands.as_deref())));
             }
+            ControlRequest::RepairNames { id, answer } => self.primary.names_answer = Some((id, answer)),
             ControlRequest::Verify { client_id, timeout_ms, answer } => {
                 self.begin_verification(io, client_id, timeout_ms, answer)
             }

@@ -5,8 +5,8 @@
 use std::ops::ControlFlow;
 
 use super::entry::Entry;
-use super::{Keyspace, Policy, ValueRef, first_position, slot_at};
-use crate::rdb::Access;
+use super::{Keyspace, Policy, StrRef, ValueRef, first_position, slot_at};
+use crate::rdb::{Access, approximate_bytes};
 
 /// A key that is read for a migration.
 #[derive(Clone, Copy)]
@@ -23,6 +23,18 @@ impl<'a> Exported<'a> {
     pub(super) fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Exported<'a> {
         let access = policy.map_or(Access::Unknown, |policy| policy.saved_access(entry.clock(), now_ms));
         Exported { db, key: entry.key(), value: entry.value(), expire_at_ms: entry.expire_at_ms(), access }
+    }
+
+    /// Returns about the size of the key and its serialised value.
+    pub(crate) fn approximate_bytes(&self) -> usize {
+        let value_bytes = match self.value {
+            ValueRef::Str(StrRef::Int(_)) => size_of::<i64>(),
+            ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes) => bytes.len(),
+            ValueRef::Str(StrRef::Shared(text)) => text.len(),
+            ValueRef::Compressed(text) => text.plain_len(),
+            ValueRef::Object(object) => approximate_bytes(object),
+        };
+        self.key.len() + value_bytes
     }
 }
 

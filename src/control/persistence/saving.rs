@@ -361,7 +361,7 @@ impl ControlExecutor {
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
             executor.on_save_snapshot_started(io, id, cut)
         };
-        self.take_snapshot(io, CutRequest { id, format, logs: in_stream }, Box::new(then));
+        self.take_snapshot(io, CutRequest { id, format, logs: in_stream, is_beside_save: false }, Box::new(then));
     }
 
     fn on_save_snapshot_started(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {

@@ -43,6 +43,7 @@ use crate::slots;
 use crate::types::Object;
 pub(crate) use digest::DataDigest;
 use digest::Digester;
+pub(crate) use selection::CopiedKeys;
 use selection::Scope;
 
 /// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.

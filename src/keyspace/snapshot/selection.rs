@@ -5,10 +5,11 @@
 
 use bytes::Bytes;
 
-use super::{Snapshot, Stage, mark_for_writing};
+use super::{RecordWriter, Snapshot, SnapshotChunk, Stage, mark_for_writing};
 use crate::keyspace::hash::{Hasher, KeyHash};
 use crate::keyspace::table::Table;
-use crate::keyspace::{Keyspace, NameQueue};
+use crate::keyspace::{Exported, Keyspace, NameQueue, Policy, take_name};
+use crate::rdb::RecordFormat;
 use crate::slots::SlotSet;
 
 /// The most names of other shards that one step passes over.
@@ -24,7 +25,52 @@ pub(super) enum Scope {
     Names(NameQueue),
 }
 
+/// Keys as they were at one moment. Large values share their memory with the keyspace until they are written.
+pub(crate) struct CopiedKeys(Box<Snapshot>);
+
+impl CopiedKeys {
+    pub(crate) fn next_chunk(&mut self) -> Option<SnapshotChunk> {
+        let snapshot = &mut self.0;
+        loop {
+            if let Some(chunk) = snapshot.take_complete_chunk() {
+                return Some(chunk);
+            } else if snapshot.is_large_value_next() {
+                snapshot.write_large();
+            } else if let Some(string) = snapshot.long_strings.pop() {
+                snapshot.write_long_string(&string);
+            } else {
+                return snapshot.open.pop();
+            }
+        }
+    }
+}
+
 impl Keyspace {
+    /// Copies the keys with the names in `blocks` at once, without affecting a running snapshot. Returns `None` if they
+    /// exceed `max_bytes`. No other shard may be borrowing a key.
+    pub(crate) fn copy_named_keys(
+        &self,
+        blocks: &[Bytes],
+        policy: &Policy,
+        now_ms: u64,
+        mut max_bytes: usize,
+    ) -> Option<CopiedKeys> {
+        let format = RecordFormat { splits_strings: true, ..RecordFormat::FRAMES };
+        let mut copy = Box::new(Snapshot::new(RecordWriter { format, policy: *policy, now_ms }));
+        let used: Vec<_> = self.tables.iter().enumerate().filter(|(_, table)| table.len() > 0).collect();
+        for mut block in blocks.iter().map(Bytes::as_ref).take_while(|_| !used.is_empty()) {
+            while let Some(name) = take_name(&mut block) {
+                let hash = self.hasher.hash(name);
+                for (db, table) in used.iter().take_while(|_| self.slots.contains(hash.slot)) {
+                    let Some(entry) = table.find(hash, name).map(|place| table.entry(place)) else { continue };
+                    max_bytes = max_bytes.checked_sub(Exported::of(*db, entry, None, 0).approximate_bytes())?;
+                    copy.write_alone(*db as u32, entry);
+                }
+            }
+        }
+        Some(CopiedKeys(copy))
+    }
+
     /// Makes the snapshot that has just begun wait for [`Keyspace::select_keys`].
     pub(crate) fn await_selection(&mut self) {
         self.snapshot.iter_mut().for_each(|snapshot| snapshot.scope = Scope::AwaitingNames);

@@ -17,6 +17,7 @@ pub(super) mod key_changes;
 pub(crate) mod loading;
 mod miss_ratio;
 pub(super) mod own_expiries;
+pub(super) mod repair_copy;
 pub(super) mod reply_gate;
 mod slots;
 pub(crate) mod snapshot;

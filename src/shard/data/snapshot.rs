@@ -59,18 +59,42 @@ const MAX_ENCODED_PER_TICK: usize = 16;
 /// How often the bound is checked while writers wait at it.
 const BOUND_POLL: Duration = Duration::from_millis(10);
 
+/// Puts records into the form in which the control executor takes them.
+pub(super) struct ChunkEncoder {
+    frames: Option<FrameEncoder>,
+    /// Whether the last chunk ends in the middle of a record.
+    is_mid_record: bool,
+}
+
+impl ChunkEncoder {
+    pub(super) fn new(frames: Option<FrameEncoder>) -> ChunkEncoder {
+        ChunkEncoder { frames, is_mid_record: false }
+    }
+
+    /// Returns the chunk for snapshot `id`, and its memory.
+    pub(super) fn encode(&mut self, id: u64, shard: usize, chunk: SnapshotChunk) -> (Chunk, usize) {
+        let SnapshotChunk { db, records, slots, open, bytes, .. } = chunk;
+        let continues = std::mem::replace(&mut self.is_mid_record, open) || Record::begins_with_part(&bytes);
+        let keys = records.saturating_sub(continues.into());
+        let data = match &mut self.frames {
+            None => bytes,
+            Some(encoder) => encoder.encode(&BatchMetadata { db: db as u16, slots, records }, &bytes),
+        };
+        let memory = data.capacity();
+        (Chunk { db, open, keys, data: transit::share(memory, data), ..empty_chunk(id, shard) }, memory)
+    }
+}
+
 /// State of the snapshot being sent.
 struct ActiveSnapshot {
     id: u64,
     is_repair: bool,
     /// `None` for a repair or a digest, during which no slot moves.
     walks: Option<Walks>,
-    encoder: Option<FrameEncoder>,
+    encoder: ChunkEncoder,
     /// Encoded chunks that have not been sent, and their memory.
     encoded: VecDeque<(Chunk, usize)>,
     encoded_bytes: usize,
-    /// Whether the last encoded chunk ends in the middle of a record.
-    is_mid_record: bool,
     /// The bound on the kept records, as of the last tick.
     max_kept_bytes: usize,
     /// Bytes sent but not yet acknowledged.
@@ -115,16 +139,8 @@ impl ActiveSnapshot {
 
     /// Encodes a chunk for the snapshot's consumer, and queues it for sending.
     fn encode(&mut self, shard: usize, chunk: SnapshotChunk) {
-        let SnapshotChunk { db, records, slots, open, bytes, .. } = chunk;
-        let continues = std::mem::replace(&mut self.is_mid_record, open) || Record::begins_with_part(&bytes);
-        let keys = records.saturating_sub(continues.into());
-        let data = match &mut self.encoder {
-            None => bytes,
-            Some(encoder) => encoder.encode(&BatchMetadata { db: db as u16, slots, records }, &bytes),
-        };
-        let memory = data.capacity();
+        let (chunk, memory) = self.encoder.encode(self.id, shard, chunk);
         self.encoded_bytes += memory;
-        let chunk = Chunk { db, open, keys, data: transit::share(memory, data), ..empty_chunk(self.id, shard) };
         self.encoded.push_back((chunk, memory));
     }
 
@@ -294,10 +310,9 @@ impl Data {
             id,
             is_repair,
             walks: walks.filter(|_| !is_repair).cloned(),
-            encoder,
+            encoder: ChunkEncoder::new(encoder),
             encoded: VecDeque::new(),
             encoded_bytes: 0,
-            is_mid_record: false,
             max_kept_bytes: max_kept_bytes(Headroom::now(), env.shared.active_shards()),
             unacknowledged: 0,
             started_ms: env.now.steady_ms,
@@ -478,10 +493,10 @@ pub(super) fn key_delay(delay_us: i32, keys: u64, shards: usize) -> Duration {
     Duration::from_micros(u64::try_from(delay_us).unwrap_or(0).saturating_mul(keys).saturating_mul(shards as u64))
 }
 
-fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
+pub(super) fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
     io.post(CONTROL, Message::Chunk(Box::new(chunk)));
 }
 
-fn empty_chunk(id: u64, shard: usize) -> Chunk {
+pub(super) fn empty_chunk(id: u64, shard: usize) -> Chunk {
     Chunk { id, shard, db: 0, open: false, data: Bytes::new(), keys: 0, last: false }
 }

@@ -14,9 +14,10 @@ use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::ControlRequest;
+use crate::shard::data::repair_copy::copy_for_repair;
 use crate::shard::limits::BUSY_RETRY;
 use crate::shard::loading::install_repair;
-use crate::shard::mesh::tasks::on_all;
+use crate::shard::mesh::tasks::{ask_control, on_all};
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
@@ -40,6 +41,11 @@ pub(crate) enum BarrierWork {
         logs: bool,
         stats: Arc<CutStats>,
         walks: Walks,
+    },
+    /// Make the cut of a repair during a save, and keep the locks until its keys are copied.
+    CopyKeys {
+        id: u64,
+        stats: Arc<CutStats>,
     },
     /// Start a digest for GROUP VERIFY. A primary logs `marker` at exactly this place in its stream.
     BeginDigest {
@@ -103,6 +109,12 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
             install_repair(&core, id, logs).await;
         }
         let marker = if let BarrierWork::BeginDigest { marker, .. } = &work { marker.clone() } else { None };
+        let copy = match work {
+            BarrierWork::CopyKeys { id, .. } => {
+                Some((id, ask_control(&core, move |answer| ControlRequest::RepairNames { id, answer })))
+            }
+            _ => None,
+        };
         let flushes = matches!(work, BarrierWork::BeginLoading { flushes: true, .. });
         hold_logs(&core, move |shard, io| shard.at_barrier(io, &work)).await;
         if let Some(marker) = marker {
@@ -112,6 +124,11 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
         let report = |_: &mut Shard, io: &mut ShardIo| send_to_control(io, ControlRequest::BarrierPassed { number });
         if !flushes {
             core.with(report);
+        }
+        if let Some((id, names)) = copy
+            && let Some(names) = names.await.flatten()
+        {
+            copy_for_repair(&core, id, names).await;
         }
         if let Ok(lock) = lock {
             core.with(|shard, io| shard.end_transaction(io, lock));

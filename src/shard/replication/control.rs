@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::cluster::{Publication, Viewer};
 use crate::commands::replication::FailoverRequest;
 use crate::commands::{Error, Outcome};
@@ -143,6 +145,8 @@ pub(crate) enum CatalogRequest {
     Adopted { logins: Version, users: Version },
 }
 
+pub(crate) type NamesAnswer = Answer<Option<Arc<[Bytes]>>>;
+
 pub(crate) enum ControlRequest {
     /// Only in a group.
     Catalog(CatalogRequest),
@@ -233,6 +237,8 @@ pub(crate) enum ControlRequest {
     SnapshotFailed { id: u64, error: String },
     /// The changes in one step of a repair, or `None` if they are too large. Answered with whether more are wanted.
     LogRepair { id: u64, commands: Option<Vec<LogBatch>>, answer: Answer<bool> },
+    /// Asks for the blocks of names that `BarrierWork::CopyKeys` needs. `None` means that the repair has ended.
+    RepairNames { id: u64, answer: NamesAnswer },
     /// GROUP VERIFY. The error is the reply.
     Verify { client_id: u64, timeout_ms: u64, answer: Answer<Result<Verification, String>> },
     /// The client of a GROUP VERIFY has left.

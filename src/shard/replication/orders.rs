@@ -200,6 +200,7 @@ impl Shard {
                 stats.add(&self.env, &self.data);
                 self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, Some((format, walks)));
             }
+            BarrierWork::CopyKeys { ref stats, .. } => stats.add(&self.env, &self.data),
             BarrierWork::BeginDigest { id, .. } => {
                 self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, None)
             }

@@ -19,14 +19,11 @@ use crate::snapshot::{Chunk, LOCAL_WRITES, SnapshotHeader};
 impl Primary {
     /// Requests a snapshot if replicas are waiting and there is no reason to delay.
     pub(super) fn start_snapshot(&mut self, now_ms: u64) {
-        if self.snapshot.is_some()
-            || self.saving.uses_shards()
-            || self.is_log_turning_off
-            || matches!(self.role, Role::Leaving { .. })
-        {
+        if self.snapshot.is_some() || self.is_log_turning_off || matches!(self.role, Role::Leaving { .. }) {
             return;
         }
-        let Some(Plan { readers, format, is_direct: direct, start }) = self.plan_snapshot(now_ms) else { return };
+        let plan = if self.saving.uses_shards() { self.plan_beside_save() } else { self.plan_snapshot(now_ms) };
+        let Some(Plan { readers, format, is_direct: direct, start }) = plan else { return };
         self.start = start;
         let delivery = if direct { Delivery::Direct { mark: random_hex() } } else { Delivery::Spool };
         let id = self.next_snapshot;

@@ -28,7 +28,7 @@ use crate::net;
 use crate::observe::replication::{Failover, Status};
 use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::shard::barrier::BarrierWork;
-use crate::shard::control::{Acknowledged, Durability};
+use crate::shard::control::{Acknowledged, Durability, NamesAnswer};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Handover, Message, ShardIo, WritePauseReason};
@@ -74,6 +74,8 @@ pub(crate) struct PrimarySide {
     /// The ID of the snapshot that has been requested but that the shards have not started yet.
     pending_cut: Option<u64>,
     outcome_after_cut: Option<Option<String>>,
+    /// The snapshot of a repair beside a save, whose barrier holds all locks until it has this answer.
+    pub names_answer: Option<(u64, NamesAnswer)>,
 
     /// Whether a FAILOVER has made this node a replica of the failover target.
     fails_over: bool,
@@ -100,6 +102,7 @@ impl PrimarySide {
             next_wait: 0,
             pending_cut: None,
             outcome_after_cut: None,
+            names_answer: None,
 
             fails_over: false,
             granted: Vec::new(),
@@ -276,7 +279,10 @@ impl PrimarySide {
         id: u64,
         error: Option<String>,
     ) -> Option<Event<'static>> {
-        order_all(io, || Order::AbortSnapshot { id });
+        // The order would also end the save, whose ID is lower.
+        if !self.machine.on_abort_beside_save(id, error.is_some()) {
+            order_all(io, || Order::AbortSnapshot { id });
+        }
         if self.pending_cut == Some(id) {
             self.outcome_after_cut = Some(error);
             None
@@ -424,6 +430,10 @@ impl ControlExecutor {
         self.env.shared.replication.replicas.store(self.primary.links.len(), Ordering::Relaxed);
         self.run_primary_actions(io);
         self.primary.flush_grants(io);
+        if let Some((_, answer)) = self.primary.names_answer.take_if(|(id, _)| !self.primary.machine.awaits_names(*id))
+        {
+            answer.send(io, None);
+        }
     }
 
     pub(in crate::control) fn run_primary_actions(&mut self, io: &mut ShardIo) {
@@ -471,7 +481,10 @@ impl ControlExecutor {
                     self.drive_primary(io, over);
                 }
             }
-            Action::SelectKeys { id, names } => order_all(io, || Order::SelectKeys { id, names: names.clone() }),
+            Action::SelectKeys { id, names } => match self.primary.names_answer.take_if(|(of, _)| *of == id) {
+                Some((_, answer)) => answer.send(io, Some(names)),
+                None => order_all(io, || Order::SelectKeys { id, names: names.clone() }),
+            },
             Action::Grant { snapshot, shard, bytes } => self.primary.grant_snapshot(io, snapshot, shard, bytes),
             Action::TurnLogOff => self.barriers.request(
                 io,
@@ -514,7 +527,10 @@ impl ControlExecutor {
     /// Starts a snapshot for replicas on all shards.
     fn start_snapshot(&mut self, io: &mut ShardIo, id: u64, format: SnapshotFormat) {
         self.primary.pending_cut = Some(id);
-        self.count_sync_before_save();
+        let is_beside_save = self.primary.machine.is_beside_save(id);
+        if !is_beside_save {
+            self.count_sync_before_save();
+        }
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
             executor.primary.pending_cut = None;
             executor.drive_primary(io, Event::Cut { snapshot: id, at: cut.at, header: cut.header });
@@ -522,6 +538,6 @@ impl ControlExecutor {
                 executor.drive_primary(io, Event::SnapshotOver { snapshot: id, error });
             }
         };
-        self.take_snapshot(io, CutRequest { id, format, logs: true }, Box::new(then));
+        self.take_snapshot(io, CutRequest { id, format, logs: true, is_beside_save }, Box::new(then));
     }
 }

@@ -91,7 +91,7 @@ impl Primary {
 
     /// Returns how the shards must treat the readers of the running snapshot.
     pub(super) fn snapshot_audience(&self, now_ms: u64) -> Audience {
-        if self.majority.is_none() || self.snapshot.is_none() {
+        if self.majority.is_none() || self.snapshot.is_none() || self.saving.uses_shards() {
             Audience::Ordinary
         } else if self.links.values().any(|link| link.wants_snapshot() && self.is_needed(link, now_ms)) {
             Audience::Needed

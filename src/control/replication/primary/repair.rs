@@ -31,6 +31,8 @@ use crate::snapshot::assembly::Snapshot;
 
 /// The blocks of names that one step adds to the snapshot.
 const BLOCKS_PER_STEP: usize = 64;
+/// The most names of a repair during a save. One shard copies their keys in about a tenth of a second.
+const MAX_NAMES_BESIDE_SAVE: usize = 250_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -65,6 +67,11 @@ impl Repair {
     /// Whether the snapshot may start.
     pub(super) fn is_ready(&self) -> bool {
         self.stage == Stage::Ready
+    }
+
+    /// Whether the snapshot may start, and has so few keys that clients can wait while they are copied.
+    pub(super) fn is_ready_and_small(&self, stream: &Stream) -> bool {
+        self.is_ready() && self.keys.names.len() <= MAX_NAMES_BESIDE_SAVE && self.keys.offset() == stream.offset()
     }
 
     /// Returns the offset from which the scan needs the stream.
@@ -162,6 +169,12 @@ impl Primary {
 
     pub(crate) fn has_repairs(&self) -> bool {
         self.links.values().any(|link| link.repair.is_some())
+    }
+
+    /// Whether snapshot `id` is a running repair whose names are still to come.
+    pub(super) fn awaits_names(&self, id: u64) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.id == id)
+            && self.links.values().any(|link| link.repair.is_some() && link.wants_snapshot())
     }
 
     /// Does a bounded amount of work for each repair. Returns whether more could be done at once.

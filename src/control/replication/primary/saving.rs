@@ -1,6 +1,10 @@
 //! Coordinates snapshots that are saved to files with snapshots for replicas. Both kinds use the same replication
-//! stream, and the shards run only one snapshot at a time.
+//! stream, and the shards run only one snapshot at a time. A small repair needs none: its keys are copied beside the save.
 
+use std::ops::Range;
+
+use super::link::{Link, Phase};
+use super::turns::Plan;
 use super::{Action, Primary, Role};
 use crate::journal::stream::CutAt;
 
@@ -30,7 +34,39 @@ impl Saving {
     }
 }
 
+/// The repairs during the current or last save.
+#[derive(Default)]
+pub(super) struct BesideSave {
+    /// The IDs of their snapshots.
+    ids: Range<u64>,
+    /// Whether one has had too much data, so that further ones take their turn like a full sync.
+    has_failed: bool,
+}
+
 impl Primary {
+    /// Returns the repair that starts now, although a save uses the shards.
+    pub(super) fn plan_beside_save(&mut self) -> Option<Plan> {
+        let is_due = |link: &&Link| {
+            matches!(link.phase, Phase::Waiting { .. })
+                && link.repair.as_ref().is_some_and(|repair| repair.is_ready_and_small(&self.stream))
+        };
+        let may_copy =
+            self.saving == Saving::Runs && matches!(self.role, Role::Primary) && !self.beside_save.has_failed;
+        let plan = self.links.values().find(is_due).filter(|_| may_copy).map(Plan::of_repair)?;
+        self.beside_save.ids.end = self.next_snapshot + 1;
+        Some(plan)
+    }
+
+    pub(super) fn is_beside_save(&self, id: u64) -> bool {
+        self.beside_save.ids.contains(&id)
+    }
+
+    /// Notes that snapshot `id` ends early. Returns whether it is a repair beside a save.
+    pub(super) fn on_abort_beside_save(&mut self, id: u64, has_failed: bool) -> bool {
+        self.beside_save.has_failed |= has_failed && self.is_beside_save(id);
+        self.is_beside_save(id)
+    }
+
     /// Whether a snapshot for a file can start. If not, [`Action::MaySave`] reports when it can.
     pub(crate) fn may_save(&self) -> bool {
         let is_leaving = matches!(self.role, Role::Leaving { .. });
@@ -46,6 +82,7 @@ impl Primary {
             self.stream.await_cut();
         }
         self.next_snapshot += 1;
+        self.beside_save = BesideSave { ids: self.next_snapshot..self.next_snapshot, has_failed: false };
         self.next_snapshot - 1
     }
 

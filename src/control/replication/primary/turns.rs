@@ -41,6 +41,12 @@ pub(super) struct Plan {
     pub start: Start,
 }
 
+impl Plan {
+    pub(super) fn of_repair(link: &Link) -> Plan {
+        Plan { readers: vec![link.id], format: SnapshotFormat::Selection, is_direct: true, start: Start::Regular }
+    }
+}
+
 fn waiting_since(link: &Link) -> Option<u64> {
     if let Phase::Waiting { since_ms } = link.phase { Some(since_ms) } else { None }
 }
@@ -57,12 +63,7 @@ impl Primary {
         }
         // A repair has a snapshot of its own, which is short and so goes first.
         if let Some(link) = waiting.iter().find(|link| link.repair.as_ref().is_some_and(|repair| repair.is_ready())) {
-            return Some(Plan {
-                readers: vec![link.id],
-                format: SnapshotFormat::Selection,
-                is_direct: true,
-                start: Start::Regular,
-            });
+            return Some(Plan::of_repair(link));
         }
         waiting.retain(|link| link.repair.is_none());
         let first = *waiting.iter().min_by_key(|link| (waiting_since(link), link.id))?;

@@ -12,8 +12,7 @@ use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{self, Transit};
 use crate::cluster::migration::write_restore;
 use crate::journal::log::LogBatch;
-use crate::keyspace::{MergedKey, StrRef, ValueRef};
-use crate::rdb::approximate_bytes;
+use crate::keyspace::MergedKey;
 use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{ask_control, on_all};
@@ -39,7 +38,7 @@ impl StepLog {
             _ if self.is_incomplete => {}
             MergedKey::Removed { db, key } => self.commands.words(db, &[b"DEL", key]),
             MergedKey::Stored(stored) => {
-                let bytes = self.commands.bytes.len() + size_of_value(stored.value);
+                let bytes = self.commands.bytes.len() + stored.approximate_bytes();
                 // The payload is copied, and the buffer may double.
                 self.is_incomplete = bytes > threshold!(MAX_LOGGED_BYTES_PER_STEP) || !transit::may_allocate(3 * bytes);
                 if !self.is_incomplete {
@@ -47,16 +46,6 @@ impl StepLog {
                 }
             }
         }
-    }
-}
-
-fn size_of_value(value: ValueRef<'_>) -> usize {
-    match value {
-        ValueRef::Str(StrRef::Int(_)) => 0,
-        ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes) => bytes.len(),
-        ValueRef::Str(StrRef::Shared(text)) => text.len(),
-        ValueRef::Compressed(text) => text.plain_len(),
-        ValueRef::Object(object) => approximate_bytes(object),
     }
 }
 
