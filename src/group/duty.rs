@@ -85,6 +85,11 @@ impl Group {
         self.appointed().filter(|_| matches!(self.primary_state(), Some(Leading::Active { is_serving: true, .. })))
     }
 
+    /// Whether the shards may still have the primary's role, although a later primary has committed its marker.
+    pub(crate) fn is_deposed(&self) -> bool {
+        self.may_be_primary() && self.serving_primary().is_some_and(|primary| primary.id != self.id)
+    }
+
     /// Whether this member would like the epoch to be sealed.
     pub(super) fn suspects_primary(&self) -> bool {
         self.appointed().filter(|primary| primary.id != self.id).is_some_and(|primary| {

@@ -363,6 +363,9 @@ impl ControlExecutor {
         let Some(group) = self.group.as_deref_mut() else { return };
         let (status, now_ms) = (group.status(), clock::lease_ms());
         group.log_problem(&status.problem, now_ms);
+        if group.machine.is_deposed() {
+            order_all(io, || Order::EndDeposedScripts);
+        }
         if let Some(own) = status.members.iter().find(|member| member.address == status.address) {
             let primary_ms = self.primary.now_ms();
             self.primary.machine.reserve_for_members(own, &status.members, primary_ms);

@@ -44,6 +44,8 @@ pub(crate) enum Order {
     /// The data commands that the group allows have changed. If `closes_clients` is true, the primary has lost its
     /// quorum or its epoch.
     GroupAccessChanged { closes_clients: bool },
+    /// Another member serves, and this one has yet to give up the primary's role.
+    EndDeposedScripts,
     /// A disk failure has started or stopped blocking writes.
     DiskTroubleChanged,
     /// A sample for the latency monitor.
@@ -149,6 +151,7 @@ impl Shard {
                 }
                 self.set_gates();
             }
+            Order::EndDeposedScripts => self.end_deposed_scripts(),
             Order::DiskTroubleChanged => self.set_gates(),
             Order::ObserveLatency { event, latency_ms } => {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)

@@ -5,6 +5,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use tracing::warn;
+
 use super::long::Stage;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
@@ -30,6 +32,15 @@ impl Shard {
         self.answer(client, id, args, |shard, client, out| {
             shard.scripts.engine.script_command(args, &mut Writer::new(out, client.session.proto))
         });
+    }
+
+    /// Ends the long scripts of a primary whose successor serves. Their writes can never commit, and a repair undoes them.
+    pub(in crate::shard) fn end_deposed_scripts(&mut self) {
+        for (status, _) in self.scripts.pending.long_running().filter(|_| self.env.leads_group()) {
+            if !std::mem::replace(&mut status.is_killed, true) {
+                warn!("Group: a running script is ended, because another member has become the primary.");
+            }
+        }
     }
 
     /// Runs the FUNCTION RESTORE of a slot import. The caller has locked this shard's keys. That excludes other library
