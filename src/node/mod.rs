@@ -26,7 +26,7 @@ use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
 use crate::control::cluster::{ClusterSide, GroupClusterSide, MAX_BUS_LINKS};
-use crate::control::group::GroupSide;
+use crate::control::group::{GroupSide, await_room};
 use crate::control::persistence::{self as data, StartupFiles};
 use crate::control::{ControlExecutor, Opened};
 use crate::net::tls;
@@ -142,6 +142,9 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     }
     config.log_maxmemory();
     config.tls = load_tls(&config)?;
+    if !await_room(&config, &signals) {
+        return Ok(());
+    }
     let listeners = if config.is_trial() { vec![Vec::new()] } else { listeners::open(&config, shards)? };
     let pidfile = config
         .pidfile_path(in_background)

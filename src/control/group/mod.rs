@@ -48,6 +48,7 @@ pub(crate) use links::{describe_refusal, greeting, member_target};
 use loss_keeper::LossKeeper;
 use ports::PortFeed;
 use state_file::StateFile;
+pub(crate) use state_file::await_room;
 
 pub use super::replication::primary::majority::{MAX_SYNC_BLOCK_MS, MIN_WINDOW_BYTES};
 pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};

@@ -6,8 +6,10 @@
 //! - The file records that data is lost before the evidence is removed.
 //! - A file of a later version or of another node is left as it is, and the node does not start.
 
+use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 use tracing::warn;
@@ -17,6 +19,7 @@ use crate::base::random::random_u64;
 use crate::config::{self, Config};
 use crate::control::persistence::startup;
 use crate::group::{Bounds, CommitMark, Saved, Settings, Start, StateMark};
+use crate::observe::daemon::Signals;
 use crate::persistence::Lock;
 use crate::persistence::bounds_file::{self, BoundsFile, Line};
 use crate::runtime::{Signal, Worker};
@@ -25,6 +28,10 @@ use crate::shard::ShardIo;
 pub(super) const FILE_NAME: &str = "group.state";
 const SET_ASIDE_NAME: &str = "group.state.old";
 const DAMAGED_NAME: &str = "group.state.damaged";
+const PROBE_NAME: &str = "temp-group.room";
+/// Enough for the state file and the first lines of the append-only file.
+const START_ROOM_BYTES: usize = 64 << 10;
+const ROOM_POLL: Duration = Duration::from_millis(250);
 
 pub(super) struct StateFile {
     signal: Arc<Signal>,
@@ -103,6 +110,28 @@ impl StateFile {
         let last = self.writer.take().filter(|writer| writer.submit(saved.clone())).and_then(Worker::finish);
         last.unwrap_or_else(|| Err(io::Error::other("its thread has ended")))
     }
+}
+
+/// Delays the start of a member with an append-only file until `dir` has room. Such a member must write its state and
+/// that file before it serves. Returns false if a signal ends the wait.
+pub(crate) fn await_room(config: &Config, signals: &Signals) -> bool {
+    let is_full = |error: &io::Error| matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge);
+    let lack_of_room = || {
+        let result = fs::write(PROBE_NAME, vec![b'x'; START_ROOM_BYTES]);
+        // A file that remains is overwritten at the next start.
+        let _ = fs::remove_file(PROBE_NAME);
+        result.err().filter(is_full)
+    };
+    let must_write = config.group.is_some() && config.appendonly && Path::new(FILE_NAME).exists();
+    let Some(error) = must_write.then(lack_of_room).flatten() else { return true };
+    warn!("Group: 'dir' cannot be written: {error}. This member starts as soon as there is room.");
+    while signals.next().is_none() {
+        std::thread::sleep(ROOM_POLL);
+        if lack_of_room().is_none() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Numbers the writes of the file, and notes each in `group.bounds`.
