@@ -81,7 +81,7 @@ impl Group {
             history: self.data.history.clone(),
             position: self.position(),
             is_loading: self.data.history.is_none() && self.data.duty.is_none(),
-            is_intact: self.holdings.is_intact(),
+            is_intact: self.holdings.is_intact() && !self.users.is_lost,
             is_caught_up: self.is_caught_up(),
             reports: self.reports(),
             suspects_primary: self.suspects_primary(),

@@ -63,6 +63,7 @@ pub(crate) use start::{Bounds, Start, StateMark};
 pub(crate) use trouble::Trouble;
 
 use crate::types::rng::Rng;
+use catalog::SavedUsers;
 use check::Check;
 use consensus::Consensus;
 use holdings::Holdings;
@@ -105,6 +106,7 @@ pub(crate) struct Group {
     leadership: Leadership,
     data: Data,
     holdings: Holdings,
+    users: SavedUsers,
     lag: Lag,
     troubles: Troubles,
     check: Check,
@@ -137,7 +139,16 @@ impl Group {
     pub(crate) fn first_state(name: &str, seed: u64) -> Saved {
         let (id, files_cover) = (random_id(&mut Rng::new(seed)), Some(Default::default()));
         let (name, address) = (name.to_owned(), String::new());
-        Saved { name, id, address, files_cover, relies_on_log: false, data_epoch: 0, raft: None }
+        Saved {
+            name,
+            id,
+            address,
+            files_cover,
+            relies_on_log: false,
+            data_epoch: 0,
+            raft: None,
+            users: Default::default(),
+        }
     }
 
     /// Starts a member from the content of its state file.
@@ -158,6 +169,7 @@ impl Group {
             leadership: Leadership::default(),
             data: Data::default(),
             holdings: Holdings::restore(&saved),
+            users: SavedUsers { version: saved.users, is_lost: false },
             lag: Lag::default(),
             troubles: Troubles::default(),
             check: Check::new(now_ms),
@@ -324,6 +336,7 @@ impl Group {
             relies_on_log: self.holdings.relies_on_log,
             data_epoch: self.holdings.data_epoch,
             raft: self.consensus.as_ref().map(Consensus::state),
+            users: self.users.version,
         }
     }
 

@@ -1,11 +1,13 @@
 //! The content of the state file, `group.state`: a format line, one line of words, and a CRC-64 of that line.
 //!
-//! The words may end with `serial` and the number of the write, which older versions ignore and drop.
+//! The words may end with `serial` and the number of the write, and with `users` and the version of `group.users`. Older
+//! versions ignore and drop them.
 
+use super::catalog::Version;
 use super::consensus::RaftState;
 use super::position::Position;
 use super::record::{ASSIGNMENT, MemberId};
-use super::wire::{Wire, wire_struct};
+use super::wire::{Wire, Words, wire_struct};
 
 const FORMAT: &str = "basalt-group-state";
 /// A later version must put its number into the checksum, or this one takes its file for a damaged one.
@@ -13,6 +15,7 @@ const VERSION: &str = "1";
 /// The version of a file in which a record has an assignment.
 const CLUSTER_VERSION: &str = "2";
 const SERIAL: &str = "serial";
+const USERS: &str = "users";
 
 /// Why a file cannot be read. Each text completes the sentence "The file ...".
 pub(super) enum Unreadable {
@@ -35,8 +38,10 @@ pub(crate) struct Saved {
     pub data_epoch: u64,
     /// `None` until the node is a member.
     pub raft: Option<RaftState>,
+    /// The version that `group.users` has reached.
+    pub users: Version,
 }
-wire_struct!(Saved { name, id, address, files_cover, relies_on_log, data_epoch, raft });
+wire_struct!(Saved { name, id, address, files_cover, relies_on_log, data_epoch, raft } without users);
 
 impl Saved {
     /// Returns the state for a start that finds no append-only file. It must be written before a new append-only file
@@ -55,13 +60,17 @@ impl Saved {
     }
 
     pub(crate) fn encode_numbered(&self, serial: u64) -> String {
-        self.encode_with(&format!("{SERIAL} {serial}"))
+        self.encode_with(&format!("{SERIAL} {serial} "))
     }
 
     fn encode_with(&self, last_words: &str) -> String {
         let mut line = String::new();
         self.write(&mut line);
         line.push_str(last_words);
+        if self.users != Version::default() {
+            line.extend([USERS, " "]);
+            self.users.write(&mut line);
+        }
         let line = line.trim_end();
         format!("{FORMAT} {}\n{line}\n{}\n", version_of(line), checksum(line))
     }
@@ -82,7 +91,8 @@ impl Saved {
         let content = line.ok_or("is damaged: its checksum does not match").and_then(|line| {
             let mut words = line.split_ascii_whitespace();
             let saved = Saved::read(&mut words).ok_or("is damaged: its fields cannot be read")?;
-            Ok((saved, words.next().filter(|word| *word == SERIAL).and_then(|_| u64::read(&mut words))))
+            let users = field(words.clone(), USERS).unwrap_or_default();
+            Ok((Saved { users, ..saved }, field(words, SERIAL)))
         });
         let content = match format {
             Some((FORMAT, VERSION | CLUSTER_VERSION)) if line.is_none() => content,
@@ -97,6 +107,11 @@ impl Saved {
         };
         content.map_err(|fault| Unreadable::Damaged(fault.into()))
     }
+}
+
+/// Reads the value after the word `name`.
+fn field<T: Wire>(mut words: Words<'_>, name: &str) -> Option<T> {
+    words.find(|word| *word == name).and_then(|_| T::read(&mut words))
 }
 
 fn version_of(line: &str) -> &'static str {

@@ -25,11 +25,12 @@ pub(crate) trait Wire: Sized {
 }
 
 /// Implements [`Wire`] for a struct. A field after a semicolon gets its default if an earlier version has left it out.
+/// The field after `without` is neither written nor read.
 macro_rules! wire_struct {
-    ($name:ident { $($field:ident),* $(,)? $(; $($later:ident),*)? }) => {
+    ($name:ident { $($field:ident),* $(,)? $(; $($later:ident),*)? } $(without $unwritten:ident)?) => {
         impl $crate::group::wire::Wire for $name {
             fn write(&self, out: &mut String) {
-                let $name { $($field,)* $($($later),*)? } = self;
+                let $name { $($field,)* $($unwritten: _,)? $($($later),*)? } = self;
                 $($crate::group::wire::Wire::write($field, out);)*
                 $($($crate::group::wire::Wire::write($later, out);)*)?
             }
@@ -37,6 +38,7 @@ macro_rules! wire_struct {
             fn read(words: &mut $crate::group::wire::Words<'_>) -> Option<Self> {
                 Some($name {
                     $($field: $crate::group::wire::Wire::read(words)?,)*
+                    $($unwritten: Default::default(),)?
                     $($($later: $crate::group::wire::Wire::read(words).unwrap_or_default()),*)?
                 })
             }

@@ -336,6 +336,7 @@ impl ControlExecutor {
             plane.advance(io, &self.env, orders, &self.primary.machine, &mut self.replica) && !orders.pauses_writes;
         // A ping that no member receives would be an uncommitted tail, and cost a repair after the failover.
         self.primary.machine.is_paused = orders.pauses_writes || orders.lease_until_ms <= now_ms;
+        group.needs_step |= machine.set_saved_users(group.catalog.saved_users());
         machine.take_messages().iter().for_each(|(address, message)| links.send(io, address, message));
         machine.take_save().inspect(|saved| file.write(saved));
         if let Some(addresses) = machine.take_check() {

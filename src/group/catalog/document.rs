@@ -31,7 +31,7 @@ pub(super) struct Term {
 wire_struct!(Term { recoveries, tag, epoch });
 
 /// Names a content. Within one edition a document only grows. The default is that of a document never written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Version {
     pub(super) term: Term,
     pub(super) edition: u64,

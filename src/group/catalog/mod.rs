@@ -10,6 +10,8 @@
 //! - A new primary takes its role only after a majority has announced its versions in the new epoch, and it has the
 //!   latest of them. It therefore has every confirmed write.
 //! - Until it changes a document, it still copies a later version, which only an absent member may have kept.
+//! - Users count as saved once the state file names their version. A member that starts with older ones is not intact
+//!   until it has them again, or has the latest of a serving primary or of all voters.
 //! - An announcement precedes the first beacon on a link. A member that is up and has sent none has no catalog.
 //!
 //! Knows nothing about sockets, files, or the form of users and scripts.
@@ -27,17 +29,16 @@ use std::mem::{replace, take};
 pub use document::MAX_DOCUMENT_BYTES;
 pub(crate) use document::{Document, Topic, Version};
 pub(crate) use note::Note;
-pub(crate) use roster::Roster;
+pub(crate) use roster::{Roster, SavedUsers};
 
 use super::peers::MAX_PEERS;
 use document::Term;
 use note::{Announcement, Body, Hex, Progress};
 use roster::Seat;
 
-/// How long a change of users waits for a member that is up but that the majority does not need, and a change of
-/// scripts for a majority.
+/// How long a change of users waits for a member that is up but that the majority does not need.
 pub const STRAGGLER_WAIT_MS: u64 = 1000;
-/// How long a change of users waits for a majority.
+/// How long a change waits for a majority.
 pub const MAJORITY_WAIT_MS: u64 = 10_000;
 /// The most content in one note. One part per topic is in flight, so beacons never queue for long.
 const PART_BYTES: usize = 16 << 10;
@@ -62,6 +63,8 @@ pub(crate) struct Catalog {
     overdue: Version,
     /// The group from which this node has copied before it became a member.
     early_source: Option<u64>,
+    /// The users that this member had before its start, while it lacks them.
+    lost_users: Option<Version>,
     has_input: bool,
     outbox: Vec<(String, Body)>,
 }
@@ -111,9 +114,12 @@ pub(crate) struct Receipt {
 
 impl Catalog {
     /// Starts with the documents from this member's files, indexed by topic.
-    pub(crate) fn new(shares_users: bool, documents: [Document; 3]) -> Catalog {
+    pub(crate) fn new(shares_users: bool, documents: [Document; 3], roster: &Roster<'_>) -> Catalog {
+        let is_lost =
+            shares_users && roster.group.is_some() && documents[Topic::Users as usize].version < roster.recorded_users;
+        let lost_users = is_lost.then_some(roster.recorded_users);
         let shelves = documents.map(|document| Shelf { saved: document.version, document, ..Shelf::default() });
-        Catalog { shares_users, shelves, ..Catalog::default() }
+        Catalog { shares_users, shelves, lost_users, ..Catalog::default() }
     }
 
     pub(crate) fn document(&self, topic: Topic) -> &Document {
@@ -127,6 +133,11 @@ impl Catalog {
 
     pub(crate) fn is_saved(&self, topic: Topic) -> bool {
         self.shelves[topic as usize].saved == self.document(topic).version
+    }
+
+    pub(crate) fn saved_users(&self) -> SavedUsers {
+        let version = self.lost_users.unwrap_or(self.shelves[Topic::Users as usize].saved);
+        SavedUsers { version, is_lost: self.lost_users.is_some() }
     }
 
     /// Whether an appointed member must wait for the catalog before it takes the primary's role.
@@ -235,6 +246,7 @@ impl Catalog {
             self.shelves.iter_mut().for_each(|shelf| (shelf.document, shelf.transfer) = Default::default());
         }
         let mut has_changed = self.update_announcement(roster);
+        self.lost_users = self.lost_users.filter(|lost| !self.has_recovered(roster, *lost));
         if self.delays_promotion(roster) && self.has_confirmed_writes(roster) {
             self.writes_in = Some(roster.term);
             // Apply all scripts again, because a replica can flush its own cache.
@@ -270,8 +282,8 @@ impl Catalog {
         };
         let confirms = |state: &Announcement| state.term == roster.term && state.progress(topic).is_some_and(has_it);
         if !roster.is_majority(|seat| self.announcement_of(seat).map_or(!is_users, confirms)) {
-            let wait_ms = if is_users { MAJORITY_WAIT_MS } else { STRAGGLER_WAIT_MS };
-            return (now_ms >= written_ms + wait_ms).then_some(false);
+            let is_hopeless = !is_users && !roster.is_majority(|_| true);
+            return (is_hopeless || now_ms >= written_ms + MAJORITY_WAIT_MS).then_some(false);
         }
         let is_awaited = |progress: Progress| (self.overdue..version).contains(&progress.applied);
         if is_users && roster.seats.iter().any(|seat| self.progress_of(seat, topic).is_some_and(is_awaited)) {
@@ -304,6 +316,7 @@ impl Catalog {
     fn update_announcement(&mut self, roster: &Roster<'_>) -> bool {
         let progress = |topic: Topic| {
             let Shelf { ref document, applied, saved, .. } = self.shelves[topic as usize];
+            let saved = if topic == Topic::Users { saved.min(roster.recorded_users) } else { saved };
             let is_shared = self.shares_users || topic == Topic::Scripts;
             is_shared.then_some(Progress { held: document.version, applied, saved })
         };
@@ -325,6 +338,16 @@ impl Catalog {
         };
         roster.is_majority(|seat| self.announcement_of(seat).is_none_or(|state| state.term >= roster.term))
             && roster.seats.iter().filter_map(|seat| self.announcement_of(seat)).all(has_nothing_newer)
+    }
+
+    /// Whether this member has saved the `lost` users again, or the latest that are left.
+    fn has_recovered(&self, roster: &Roster<'_>, lost: Version) -> bool {
+        let saved = self.shelves[Topic::Users as usize].saved;
+        let mut witnesses =
+            roster.seats.iter().filter(|seat| roster.primary.map_or(seat.votes, |at| at == seat.address));
+        let has_nothing_newer =
+            |seat: &Seat<'_>| self.progress_of(seat, Topic::Users).is_none_or(|it| it.held <= saved);
+        saved >= lost || witnesses.all(|seat| seat.run.is_some() && has_nothing_newer(seat))
     }
 
     fn recorded_login(&self, seat: &Seat<'_>) -> Option<&str> {

@@ -1,7 +1,15 @@
-//! What the catalog needs to know about the group.
+//! What the catalog and the group need to know about each other.
 
-use super::document::Term;
+use super::document::{Term, Version};
 use crate::group::{Duty, Group};
+
+/// The users that a member has had on its disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedUsers {
+    pub version: Version,
+    /// Whether its file was older at the start, and an absent member may still have that version.
+    pub is_lost: bool,
+}
 
 #[derive(Default, Hash)]
 pub(crate) struct Roster<'a> {
@@ -12,6 +20,10 @@ pub(crate) struct Roster<'a> {
     pub(super) term: Term,
     /// Whether this member is the appointed primary of `term`.
     pub(super) leads: bool,
+    /// The address of the primary, if it serves.
+    pub(super) primary: Option<&'a str>,
+    /// The version of the users that the state file names.
+    pub(super) recorded_users: Version,
     /// All members, this one included.
     pub(super) seats: Vec<Seat<'a>>,
 }
@@ -34,9 +46,15 @@ impl Roster<'_> {
 }
 
 impl Group {
+    /// Returns whether this is a change, after which a call of `step` must follow.
+    pub(crate) fn set_saved_users(&mut self, users: SavedUsers) -> bool {
+        std::mem::replace(&mut self.users, users) != users
+    }
+
     /// `link` identifies the open connection to an address.
     pub(crate) fn roster(&self, link: impl Fn(&str) -> Option<u64>) -> Roster<'_> {
-        let alone = Roster { address: &self.address, run: self.run, ..Roster::default() };
+        let alone =
+            Roster { address: &self.address, run: self.run, recorded_users: self.saved.users, ..Roster::default() };
         let Some(record) = self.record() else { return alone };
         let seats = record.members.iter().map(|member| Seat {
             address: &member.address,
@@ -48,6 +66,7 @@ impl Group {
             group: Some(record.generation.group),
             term: Term { recoveries: record.generation.recoveries, tag: record.generation.tag, epoch: record.epoch },
             leads: matches!(self.orders.duty, Duty::Lead(epoch) if epoch.number == record.epoch),
+            primary: self.serving_primary().map(|primary| &*primary.address),
             seats: seats.collect(),
             ..alone
         }

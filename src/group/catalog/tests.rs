@@ -21,7 +21,7 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let members = [(); 3].map(|()| Catalog::new(true, Default::default()));
+        let members = [(); 3].map(|()| Catalog::new(true, Default::default(), &Roster::default()));
         let in_flight = Vec::new();
         let mut world =
             World { members, epochs: [3; 3], absent: None, works: [true; 3], in_flight, link: 0, now_ms: 0 };
@@ -44,6 +44,8 @@ impl World {
             group: Some(1),
             term: Term { recoveries: 0, tag: 1, epoch: self.epochs[own] },
             leads: self.epochs[own] % 3 == own as u64,
+            primary: None,
+            recorded_users: self.members[own].document(Topic::Users).version,
             seats: (0..3).map(seat).collect(),
         }
     }

@@ -77,8 +77,7 @@ async fn change_scripts_of_group(call: Rc<TaskCall>) -> Result<Out, Error> {
     let reply = call.here(|shard, _| build_reply(call.proto, |out| shard.scripts.engine.script_command(&args, out)))?;
     let loaded = args.is(1, "load").then(|| args.get(2).to_vec());
     let request = |answer| ControlRequest::Catalog(CatalogRequest::ChangeScripts { loaded, answer });
-    // Both commands also work without a majority. The other members then get the change later, unless they fail over.
-    let _unconfirmed = ask_control(&call.core, request).await.ok_or(SHUTTING_DOWN)?;
+    ask_control(&call.core, request).await.ok_or(SHUTTING_DOWN)??;
     Ok(reply)
 }
 

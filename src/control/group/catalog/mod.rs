@@ -12,7 +12,7 @@ use crate::base::clock;
 use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::group::Group;
-use crate::group::catalog::{Catalog, Edit, MAX_DOCUMENT_BYTES, Receipt, Refusal, Topic};
+use crate::group::catalog::{Catalog, Edit, MAX_DOCUMENT_BYTES, Receipt, Refusal, SavedUsers, Topic};
 use crate::script::Registry;
 use crate::shard::control::CatalogRequest;
 use crate::shard::mesh::tasks::Answer;
@@ -56,9 +56,17 @@ impl CatalogSide {
         let documents = Topic::ALL.map(|topic| files::read(topic, obstacle(topic)));
         if documents[Topic::Users as usize].is_none() {
             // Together with a member that has missed a change of users, this one would elect a primary without it.
+            // The state file of an earlier release names no version of the users.
             machine.distrust_files();
         }
-        let mut catalog = Catalog::new(config.group_replicate_acl, documents.map(Option::unwrap_or_default));
+        let documents = documents.map(Option::unwrap_or_default);
+        let mut catalog = Catalog::new(config.group_replicate_acl, documents, &machine.roster(|_| None));
+        machine.set_saved_users(catalog.saved_users());
+        if catalog.saved_users().is_lost {
+            warn!(
+                "Group: group.users is missing or older than before. This member counts once it has the latest users."
+            );
+        }
         catalog.set_login(own_login(config));
         config.member_logins = catalog.document(Topic::Logins).logins().map(|(_, login)| login.to_owned()).collect();
         for topic in [Topic::Logins, Topic::Users] {
@@ -77,6 +85,10 @@ impl CatalogSide {
     pub(super) fn users(&self) -> Option<&[u8]> {
         let document = self.catalog.document(Topic::Users);
         document.exists().then_some(&document.content[..])
+    }
+
+    pub(super) fn saved_users(&self) -> SavedUsers {
+        self.catalog.saved_users()
     }
 
     pub(super) fn start(&self, io: &mut ShardIo) {
