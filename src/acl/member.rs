@@ -1,7 +1,9 @@
 //! How the members of a group log in to each other.
 //!
-//! A member spells AUTH and PING in its own way. Every server accepts that, because command names ignore case, and
-//! another member can tell the connection from a client's at its first command. The spelling grants no permission.
+//! A member sends `REPLCONF group-login` before AUTH. That command needs no permission and grants none.
+//!
+//! Earlier releases refuse it, and recognise a member by its spelling of AUTH and PING. Members therefore ignore the
+//! refusal, and both send and accept that spelling.
 //!
 //! With `group-replicate-acl yes`, the `masteruser` and `masterauth` of any member permit the commands of a link,
 //! whatever the users are.
@@ -12,16 +14,29 @@ use super::user::PasswordHash;
 use super::{DEFAULT_USER, Request, User, Users};
 use crate::commands::lookup::Commands;
 use crate::config::{Config, TlsUserField};
-use crate::resp::{OwnedArgs, auth_command};
+use crate::resp::{Args, OwnedArgs, auth_command};
 
 pub(crate) const AUTH: &[u8] = b"aUtH";
 pub(crate) const PING: &[u8] = b"pInG";
 
-/// Returns the command with which a member logs in.
-pub(crate) fn login_command<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> Vec<&'a [u8]> {
-    let mut words = auth_command(user, password);
-    words[0] = AUTH;
-    words
+const LOGIN: [&[u8]; 2] = [b"REPLCONF", b"group-login"];
+
+/// Returns the commands with which a member logs in.
+pub(crate) fn login_commands<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
+    let mut auth = auth_command(user, password);
+    auth[0] = AUTH;
+    [LOGIN.to_vec(), auth]
+}
+
+/// Returns whether a command says that the next AUTH has a member's login.
+pub(crate) fn begins_login(config: &Config, args: &Args<'_>) -> bool {
+    config.group.is_some() && args.len() == 2 && args.is(0, "replconf") && args.is(1, "group-login")
+}
+
+/// Returns whether a link can be opened after the reply `line`. `owed` counts it and the later replies to the
+/// [`login_commands`] and to the request after them.
+pub(crate) fn accepts_reply(line: &str, owed: usize) -> bool {
+    line == "+OK" || owed > 2 && ["-NOAUTH", "-NOPERM", "-ERR syntax"].iter().any(|code| line.starts_with(code))
 }
 
 fn digest(user: &[u8], password: &[u8]) -> String {

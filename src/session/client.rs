@@ -156,6 +156,8 @@ pub(crate) struct Identity {
     pub is_forwarded: bool,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
     pub is_member: bool,
+    /// Whether it has said that its next AUTH gives such a login.
+    pub has_begun_member_login: bool,
     pub name: String,
     pub lib_name: String,
     pub lib_version: String,
@@ -362,6 +364,7 @@ impl Client {
             unix_path,
             is_forwarded: false,
             is_member: false,
+            has_begun_member_login: false,
             name: String::new(),
             lib_name: String::new(),
             lib_version: String::new(),
@@ -567,7 +570,7 @@ impl Client {
     /// Restores the state of a new connection, for RESET.
     pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
-        self.identity.is_member = false;
+        (self.identity.is_member, self.identity.has_begun_member_login) = (false, false);
         // As in Redis, RESET cancels CLIENT REPLY OFF, so RESET itself gets a reply. A preceding CLIENT REPLY SKIP
         // still suppresses that reply.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::acl::member::login_command;
+use crate::acl::member::{accepts_reply, login_commands};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
 use crate::group::catalog::Note;
@@ -102,7 +102,7 @@ fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> 
 
 /// Counts a reply to a greeting, and returns whether it was the last. The error is the reason for the refusal.
 fn count_reply(replies: &mut usize, line: &str) -> Result<bool, String> {
-    if line != "+OK" {
+    if !accepts_reply(line, *replies) {
         return Err(describe_refusal(line));
     }
     *replies = replies.saturating_sub(1);
@@ -321,7 +321,7 @@ pub(crate) fn greeting(config: &Config, option: &str, preposition: &str, address
     let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     if config.masterauth.is_set() {
-        commands.push(login_command((!user.is_empty()).then_some(user), password));
+        commands.extend(login_commands((!user.is_empty()).then_some(user), password));
     }
     commands.push(["REPLCONF", option, name, preposition, address].map(str::as_bytes).to_vec());
     let mut bytes = Vec::new();

@@ -21,6 +21,7 @@ use tracing::warn;
 
 use super::limits::{MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
 use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
+use crate::acl::member::accepts_reply;
 use crate::config::PrimaryAddress;
 use crate::control::group::{describe_refusal, greeting};
 use crate::net::{self, Links, Target};
@@ -244,8 +245,9 @@ impl Attempt {
                 None => return Ok(false),
             };
             let line: Vec<u8> = self.input.drain(..end).collect();
-            if line != b"+OK\r\n" {
-                return Err(String::from_utf8_lossy(line.trim_ascii_end()).replace(char::is_control, "?"));
+            let line = String::from_utf8_lossy(line.trim_ascii_end());
+            if !accepts_reply(&line, self.replies) {
+                return Err(line.replace(char::is_control, "?"));
             }
             self.replies -= 1;
         }

@@ -28,6 +28,7 @@ pub(crate) struct Reserve(VecDeque<SocketId>);
 pub(in crate::shard) fn is_link_command(client: &Client, args: &Args<'_>) -> bool {
     let follows_as_member = || client.identity.capabilities.as_ref().is_some_and(|known| known.group_member.is_some());
     [member::AUTH, member::PING].contains(&args.get(0))
+        || args.is(0, "auth") && client.identity.has_begun_member_login
         || args.is(0, "replconf")
         || args.is(0, "psync") && follows_as_member()
 }

@@ -49,6 +49,7 @@ use std::sync::atomic::Ordering;
 
 use super::transactions::watch;
 use super::{Shard, ShardIo};
+use crate::acl::member::begins_login;
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
@@ -180,6 +181,10 @@ impl Shard {
             Server::Psync => replication::psync(&mut self.clients, client, args),
             Server::Failover => self.start_call(client, id, args, replication::failover),
             Server::Group => self.start_call(client, id, args, move |call| group::group(call, id)),
+            Server::ReplConf if begins_login(&self.env.config, args) => {
+                client.identity.has_begun_member_login = true;
+                self.answer(client, id, args, |_, client, out| session::ok(client, out))
+            }
             Server::ReplConf if group::is_link_request(&self.env.config, client, args) => {
                 match group::check_link_request(&self.env, client) {
                     Ok(()) => self.clients.hand_over(client, args, Default::default()),

@@ -77,7 +77,8 @@ pub(super) fn auth(
     args: &Args<'_>,
     out: &mut Out,
 ) -> Outcome {
-    if args.get(0) == member::AUTH && args.len() <= 3 {
+    let is_announced = std::mem::take(&mut client.identity.has_begun_member_login);
+    if (is_announced || args.get(0) == member::AUTH) && args.len() <= 3 {
         let user = if args.len() == 3 { args.get(1) } else { DEFAULT_USER.as_bytes() };
         let password = args.get(args.len() - 1);
         client.identity.is_member = member::is_login(authorizer.config(), user, password);

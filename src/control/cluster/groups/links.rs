@@ -18,6 +18,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use tracing::warn;
 
+use crate::acl::member::accepts_reply;
 use crate::base::clock;
 use crate::base::transit::{self, Transit};
 use crate::cluster::Publication;
@@ -302,7 +303,7 @@ impl Outgoing {
         self.is_silent = false;
         if self.replies == 0 {
             self.unconfirmed_since_ms = None;
-        } else if line == "+OK" {
+        } else if accepts_reply(line, self.replies) {
             self.replies -= 1;
         } else {
             let refusal = match line.contains("Unrecognized REPLCONF option") {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Migrations;
 use super::framing::Outgoing;
 use super::task::{Side, Task};
+use crate::acl::member::accepts_reply;
 use crate::base::transit::Transit;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::{Config, PrimaryAddress};
@@ -196,7 +197,8 @@ impl Task {
         let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
         self.link.owed_replies = owed.saturating_sub(1);
         Some(match (owed, reply) {
-            (2, Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),
+            (_, Reply::Error(error)) if accepts_reply(&format!("-{error}"), owed) => return None,
+            (2.., Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),
             (1, Reply::Error(error)) => {
                 let hint = if error.contains("internal") {
                     " (to move slots to Redis, send CLUSTER MIGRATION IMPORT to the target)"
@@ -211,7 +213,7 @@ impl Task {
                 self.link.frames = (reply.text() == ACCEPTED.strip_prefix('+')).then(Box::default);
                 Input::Established
             }
-            (1 | 2, Reply::Simple(_)) => return None,
+            (1.., Reply::Simple(_)) => return None,
             (0, Reply::Array(words)) => {
                 Input::Received(words.get(2).and_then(|word| Subcommand::parse(word.text()?.as_bytes())))
             }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
+use crate::acl::member::begins_login;
 use crate::acl::{Change, Denial, User, Users};
 use crate::commands::clients::ClientInfo;
 use crate::commands::lookup::CommandId;
@@ -132,7 +133,9 @@ impl Authorizer<'_> {
     #[inline(never)]
     pub(crate) fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
         let Request { id, command, args, .. } = *request;
-        if client.identity.is_member && !client.subscribed && is_link_command(client, args) {
+        let opens_link =
+            client.identity.is_member && is_link_command(client, args) || begins_login(&self.env.config, args);
+        if opens_link && !client.subscribed {
             return Ok(());
         }
         if !client.session.is_authenticated() && !command.flags.has(Flags::NO_AUTH) {

@@ -4,7 +4,7 @@
 use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
-use crate::acl::member::login_command;
+use crate::acl::member::login_commands;
 use crate::commands::replication::{FRAMED_CAPABILITY, PIECES_CAPABILITY, VERIFY_CAPABILITY};
 use crate::resp::parser::UNAUTHENTICATED_MAX_MULTIBULK;
 use crate::resp::{auth_command, write_command};
@@ -76,9 +76,14 @@ impl Link {
             steps.push(step);
         };
         if let Some(password) = &settings.password {
-            let user = settings.user.as_slice();
-            let command = if self.group_member.is_some() { login_command } else { auth_command };
-            enqueue(Step::Auth, &command((!user.is_empty()).then_some(user), password));
+            let user = Some(settings.user.as_slice()).filter(|user| !user.is_empty());
+            if self.group_member.is_some() {
+                let [login, auth] = login_commands(user, password);
+                enqueue(Step::Replconf("group-login"), &login);
+                enqueue(Step::Auth, &auth);
+            } else {
+                enqueue(Step::Auth, &auth_command(user, password));
+            }
         }
         let port = settings.listening_port.to_string();
         enqueue(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);
