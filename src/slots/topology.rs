@@ -36,6 +36,8 @@ pub struct GroupRouting {
     pub held: SlotSet,
     /// No command may begin on these slots.
     pub closed: SlotSet,
+    /// Whether the group has left its cluster, or has been forgotten.
+    pub has_left: bool,
 }
 
 impl Topology {

@@ -5,7 +5,7 @@
 //! Invariants
 //! - No write runs in a slot that this shard knows to belong to another node, except as `checks.rs` says.
 //! - Commands from the primary's stream or the node's files are never redirected.
-//! - No client stays blocked on, or subscribed to, a slot that the node has lost.
+//! - No client stays blocked on, or subscribed to, a slot that the node has lost. Its tracked keys are invalidated.
 //! - A shard hides the keys of a lost slot in the step in which it begins to redirect them (`data/hidden.rs`).
 //!
 //! Knows the cluster only as a [`Topology`]. Shards apply a new topology without a barrier: a command has one slot, and
@@ -25,6 +25,7 @@ pub(super) use pubsub::is_bus_behind;
 pub(crate) use pubsub::{BusDeliveries, BusMessages};
 pub(crate) use removal::{await_removal, drop_slots, flush_slot};
 
+use super::limits::TRACKING_EVICTIONS_PER_ROUND;
 use super::{Env, Shard, ShardIo};
 use crate::commands::Error;
 use crate::pubsub::Kind;
@@ -34,6 +35,7 @@ use crate::session::table::ClientTable;
 use crate::slots::{SlotSet, Topology};
 
 pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
+pub(super) const HAS_LEFT: Error = Error::text("CLUSTERDOWN This node has left the cluster. Use another node.");
 
 #[derive(Default)]
 pub(super) struct ClusterPart {
@@ -59,6 +61,11 @@ impl ClusterPart {
     /// Whether the slots are spread over several primaries, so that clients must follow redirections.
     pub(super) fn has_several_owners(&self) -> bool {
         self.topology().owners.windows(2).any(|pair| pair[0] != pair[1])
+    }
+
+    /// Whether the node's group is no longer in its cluster, so that published messages do not reach it.
+    pub(super) fn has_left(&self) -> bool {
+        self.topology().group.as_ref().is_some_and(|group| group.has_left)
     }
 
     /// Lets the held clients try again.
@@ -87,6 +94,15 @@ impl Shard {
             self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, &lost);
+            let now = self.cluster.view.slots_of_self_or_primary();
+            self.tracking.lose_slots(before.slots_of_self_or_primary().difference(&now).iter());
+            self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
+        }
+        if self.cluster.has_left() {
+            let subscribers =
+                self.clients.iter().map(|connection| &connection.client).filter(|client| client.subscribed);
+            let sockets = subscribers.map(|client| client.socket).collect();
+            self.close_after_released_output(io, sockets);
         }
     }
 }

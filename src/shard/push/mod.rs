@@ -76,9 +76,10 @@ impl Shard {
         self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
     }
 
-    /// Shrinks the tracking table gradually after its limit was lowered, and stops recording key changes once it is
-    /// empty. Runs ten times per second.
+    /// Shrinks the tracking table gradually after its limit was lowered or slots were lost, and stops recording key
+    /// changes once it is empty. Runs ten times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
+        self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
         } else if self.data.keyspace().changes.is_recording() {

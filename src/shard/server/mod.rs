@@ -123,6 +123,9 @@ impl Shard {
             Server::Quit => self.end_session(io, client, id, args, session::quit),
             Server::Client => self.client_command(io, client, id, args),
             Server::Monitor => self.start_monitor(io, client, id, args),
+            Server::Subscribe | Server::Psubscribe if self.cluster.has_left() => {
+                self.answer(client, id, args, |_, _, _| Err(super::cluster::HAS_LEFT))
+            }
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
             Server::Psubscribe => self.subscribe(client, id, Kind::Pattern, args),
             Server::Ssubscribe => self.subscribe(client, id, Kind::ShardChannel, args),

@@ -142,6 +142,12 @@ pub struct Part {
     items: usize,
 }
 
+impl Part {
+    pub(crate) fn into_keys(self) -> impl Iterator<Item = (Box<[u8]>, Readers)> {
+        self.entries.into_iter().map(|Entry { key, readers }| (key, readers))
+    }
+}
+
 /// Keys that were read, each with its readers.
 #[derive(Debug, Default)]
 pub struct Table {

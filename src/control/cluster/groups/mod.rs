@@ -106,7 +106,8 @@ impl GroupClusterSide {
             random_u64(),
             clock::lease_ms(),
         );
-        let waiting = GroupRouting { is_down: true, held: (&Ranges::all()).into(), closed: SlotSet::default() };
+        let waiting =
+            GroupRouting { is_down: true, held: (&Ranges::all()).into(), closed: SlotSet::default(), has_left: false };
         Ok(Some(Box::new(GroupClusterSide {
             table: machine.node_table(config, &[]),
             machine,

@@ -18,6 +18,7 @@ mod borrowed;
 mod delivery;
 mod output;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -79,6 +80,8 @@ pub(crate) struct Tracking {
     flushes_begun: u64,
     /// Incomplete FLUSHALL and FLUSHDB commands, each with the number of shards that have finished it.
     flushes: Vec<(FlushId, usize)>,
+    /// The slots that the node has lost, and whose tracked keys are still to be invalidated.
+    lost_slots: BTreeSet<u16>,
     /// Picks the keys to evict from a full tracking table.
     rng: Rng,
 }
@@ -100,6 +103,7 @@ impl Tracking {
             deferred_checked: 0,
             flushes_begun: 0,
             flushes: Vec::new(),
+            lost_slots: BTreeSet::new(),
             rng: Rng::new(seed),
         }
     }
@@ -142,6 +146,13 @@ impl Tracking {
     /// Removes and returns the tracking table entries of slots that move to another shard.
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
         self.table.take_slots(slots)
+    }
+
+    /// Notes that this node will see no further change in these slots, also of keys that do not exist.
+    pub(crate) fn lose_slots(&mut self, slots: impl Iterator<Item = u16>) {
+        if self.watches_keys() {
+            self.lost_slots.extend(slots);
+        }
     }
 
     /// Adds the tracking table entries of slots that arrive from another shard.
@@ -343,11 +354,30 @@ impl Invalidator<'_> {
                 return;
             }
             if let Some((key, readers)) = tracking.table.take_random(tracking.rng.next_u64()) {
-                let text = tracking.texts.keys(std::iter::once(&*key));
-                readers.for_each(|reader| {
-                    self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
-                });
+                self.notify_readers(&key, &readers);
             }
         }
+    }
+
+    /// Sends invalidations for up to about `max_keys` tracked keys of the slots that have passed to another node.
+    pub(crate) fn invalidate_lost_slots(&mut self, mut max_keys: usize) {
+        while max_keys > 0
+            && self.tracking.lent_table_has_keys.is_none()
+            && let Some(slot) = self.tracking.lost_slots.pop_first()
+        {
+            for (key, readers) in
+                self.tracking.take_slots(&(slot..slot + 1)).into_iter().flat_map(|(_, part)| part.into_keys())
+            {
+                self.notify_readers(&key, &readers);
+                max_keys = max_keys.saturating_sub(1);
+            }
+        }
+    }
+
+    fn notify_readers(&mut self, key: &[u8], readers: &Readers) {
+        let text = self.tracking.texts.keys(std::iter::once(key));
+        readers.for_each(|reader| {
+            self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
+        });
     }
 }
