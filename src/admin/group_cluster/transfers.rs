@@ -35,11 +35,12 @@ struct Task<'a> {
     epochs: [u64; 2],
 }
 
-/// Changes with every step of a transfer, and while keys arrive or are purged.
+/// Changes with every step of a transfer, and while keys arrive, are purged or are saved.
 fn mark(groups: &[View]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for group in groups {
-        let keys = matches!(group.own.transfer.as_deref(), Some("importing" | "purging")).then_some(group.keys);
+        let keys = matches!(group.own.transfer.as_deref(), Some("importing" | "purging"))
+            .then_some((group.keys, group.saved_keys));
         (group.own.serial, group.copied_slots, keys).hash(&mut hasher);
     }
     hasher.finish()

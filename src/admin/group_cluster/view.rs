@@ -7,7 +7,7 @@ use crate::admin::client::{Info, part, refusal};
 use crate::observe::cluster_groups::receives_gossip;
 use crate::slots::{Ranges, SLOTS};
 
-pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace memory";
+pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace memory persistence";
 
 #[derive(Clone)]
 pub(in crate::admin) struct View {
@@ -30,6 +30,8 @@ pub(in crate::admin) struct View {
     pub own: Row,
     pub rows: Vec<Row>,
     pub copied_slots: usize,
+    /// The progress of a running save.
+    pub saved_keys: u64,
     pub last_error: String,
 }
 
@@ -112,6 +114,7 @@ impl View {
             standing: text("cluster_groups_state"),
             cluster_problem: text("cluster_groups_problem"),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
+            saved_keys: info.number("current_save_keys_processed"),
             last_error: text("cluster_transfer_last_error"),
             address,
             name,

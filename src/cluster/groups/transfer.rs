@@ -198,8 +198,10 @@ impl GroupCluster {
             if offer.keeps_keys { Ranges::default() } else { self.result_of(Chore::Inspect(offer.slots.clone()))? };
         if let Some(slot) = used.union(&own.slots).intersection(&offer.slots).iter().next() {
             let name = &self.settings.name;
-            let reason =
-                format!("Group '{name}' already has keys in slot {slot}. If they are leftovers then use TRIMSLOTS");
+            let reason = format!(
+                "Group '{name}' already has keys in slot {slot}. They may be the only copy: keep the file of a SAVE before \
+                 you use TRIMSLOTS"
+            );
             return Some(Assignment { failure: Text::new(&reason), ..own.clone() });
         }
         let (serial, peer_serial, epoch) = (offer.peer_serial, offer.serial, self.epoch());

@@ -362,6 +362,11 @@ impl Job {
         }
     }
 
+    /// Restarts the timeout of the current phase. A save may take longer than that.
+    pub(crate) fn extend_wait(&mut self, now_ms: u64) {
+        self.updated_ms = now_ms;
+    }
+
     fn enter(&mut self, phase: Phase, step: Step) {
         self.phase = phase;
         self.steps.push_back(step);

@@ -102,6 +102,8 @@ pub(crate) struct Files {
     is_rewrite_scheduled: bool,
     /// The end of the last successful save.
     saved_at: Option<Instant>,
+    /// The number of saves that have succeeded or failed. CONFIG RESETSTAT leaves it.
+    ended_saves: u64,
     save_retry: Retry,
     rewrite_retry: Retry,
     /// Whether the process exits as soon as all writes are in the files.
@@ -229,15 +231,23 @@ impl Files {
     }
 
     /// Returns whether the files have the data, which must not change meanwhile, and schedules a snapshot if not.
-    /// `saves_before` is the caller's state between calls, and starts as `None`.
+    /// `saves_before` is the state of [`Files::save_anew`].
     pub(crate) fn secure_data(&mut self, saves_before: &mut Option<u64>) -> bool {
-        if self.has_complete_aof() && self.has_aof() || saves_before.is_some_and(|saves| self.stats.saves > saves) {
-            return true;
+        self.has_complete_aof() && self.has_aof() || self.save_anew(saves_before) == Some(true)
+    }
+
+    /// Schedules a save that begins after the first call, and returns its outcome once it has ended. After a failure the
+    /// next call starts again. `saves_before` is the caller's state between calls, and starts as `None`.
+    pub(crate) fn save_anew(&mut self, saves_before: &mut Option<u64>) -> Option<bool> {
+        if saves_before.is_some_and(|saves| self.ended_saves > saves) {
+            let is_well = self.stats.last_save.is_some_and(|(is_well, _)| is_well);
+            saves_before.take_if(|_| !is_well);
+            return Some(is_well);
         }
         if self.saving.is_none() && self.save_retry.is_allowed(crate::base::clock::steady_ms() / 1000) {
-            (self.is_save_scheduled, *saves_before) = (true, Some(self.stats.saves));
+            (self.is_save_scheduled, *saves_before) = (true, Some(self.ended_saves));
         }
-        false
+        None
     }
 
     /// Makes the process exit once the append-only file has all writes. Returns true if the file has no base snapshot

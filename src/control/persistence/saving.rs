@@ -269,6 +269,7 @@ impl Files {
     /// failure.
     pub(super) fn record_save(&mut self, io: &mut ShardIo, env: &Env, changes: Option<u64>, took_s: u64) {
         let now_s = clock::steady_ms() / 1000;
+        self.ended_saves += 1;
         self.stats.last_save = Some((changes.is_some(), took_s));
         if let Some(changes) = changes {
             self.stats.saves += 1;

@@ -3,7 +3,7 @@
 //! Invariants
 //! - The shards work on one chore at a time. One that is no longer due ends when they have reported.
 //! - Every shard reports at the barrier, so its earlier reports, such as that of a flush, have arrived too.
-//! - A purge ends only when the append-only file has its deletions on disk, as the record that follows will be.
+//! - A purge ends only when the node's files have its deletions, because the record that follows survives a crash.
 
 use super::GroupClusterSide;
 use crate::cluster::groups::Chore;

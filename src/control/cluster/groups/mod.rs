@@ -286,7 +286,13 @@ impl ControlExecutor {
         self.migrations.drive_copy(io, &self.env, &self.replica, side);
         side.advance_chore(io, &self.env, &self.migrations, &mut self.barriers);
         if mem::take(&mut side.needs_step) {
-            let has_request = side.step(io, &self.env.config, group.machine());
+            let (config, was_moving) = (&self.env.config, !side.machine.routing().hidden.is_empty());
+            let has_request = side.step(io, config, group.machine());
+            let has_moved = was_moving && side.machine.routing().hidden.is_empty();
+            if has_moved && !config.appendonly && !config.save.0.is_empty() && self.roles.is_replica(&self.replica) {
+                // The primary has saved during the transfer, but a recovery may have to use this member's files.
+                self.files.schedule_save();
+            }
             self.migrations.hide(io, (&side.machine.routing().hidden).into());
             self.migrations.drive_copy(io, &self.env, &self.replica, side);
             side.advance_chore(io, &self.env, &self.migrations, &mut self.barriers);

@@ -6,7 +6,8 @@
 //! Invariants
 //! - A transfer has at most one copy, and a node runs one copy at a time.
 //! - Nothing is sent or run after the last write. The job then only waits for the transfer's outcome.
-//! - The slots close only when the target's append-only file has the snapshot on disk, whatever `appendfsync` says.
+//! - The slots close only when the target has the copied keys on disk: in its append-only file, whatever `appendfsync`
+//!   says, or else in a save if it has save points.
 //!   A power loss can then cost recent writes, but not the old keys that the source has deleted.
 
 use super::link::Link;
@@ -37,11 +38,15 @@ pub(super) struct GroupCopy {
     pub(super) disk: Option<DiskWait>,
 }
 
-/// A wait for the append-only file, after the copy's snapshot or a purge.
+/// A wait for the disk, after the copy's snapshot or a purge.
 #[derive(Clone, Copy)]
 pub(super) enum DiskWait {
     Due,
-    Begun { id: u64 },
+    Begun {
+        id: u64,
+    },
+    /// For a save. The field is the state of [`Files::save_anew`](crate::control::persistence::Files::save_anew).
+    Save(Option<u64>),
 }
 
 impl Migrations {
@@ -64,9 +69,10 @@ impl Migrations {
         send_migration_order(io, 0, MigrationOrder::Purge { task: GROUP_PURGE_TASK_ID, slots });
     }
 
-    /// Makes [`Migrations::awaits_disk`] true until the append-only file, if any, has all writes so far on disk.
+    /// Makes [`Migrations::awaits_disk`] true until the node's files, if any, have all writes so far.
     pub(in crate::control::cluster) fn await_disk(&mut self, env: &Env) {
-        self.copy.disk = env.config.appendonly.then_some(DiskWait::Due);
+        let save = (!env.config.save.0.is_empty()).then_some(DiskWait::Save(None));
+        self.copy.disk = env.config.appendonly.then_some(DiskWait::Due).or(save);
     }
 
     fn new_copy(&mut self, env: &Env, side: &mut GroupClusterSide, order: &CopyOrder, direction: Direction) -> Job {
@@ -208,13 +214,28 @@ impl Migrations {
 }
 
 impl ControlExecutor {
-    /// Begins or ends the wait for the append-only file.
+    /// Begins or ends the wait for the disk.
     pub(in crate::control::cluster) fn drive_disk_wait(&mut self, io: &mut ShardIo) {
         let has_chore = self.group_cluster.as_ref().is_some_and(|side| side.machine.chore().is_some());
         let task = self.migrations.tasks.first().map(|task| task.id).or(has_chore.then_some(GROUP_PURGE_TASK_ID));
         self.migrations.copy.disk = match (self.migrations.copy.disk, task) {
             (None, _) => return,
-            (Some(DiskWait::Due), None) => None,
+            (Some(DiskWait::Due | DiskWait::Save(_)), None) => None,
+            (Some(DiskWait::Save(mut state)), Some(_)) => {
+                let (outcome, now_ms) = (self.files.save_anew(&mut state), self.migrations.now_ms());
+                self.start_scheduled_save(io);
+                // A purge ends even if its save fails, so that slots can leave a full disk.
+                for task in &mut self.migrations.tasks {
+                    match outcome {
+                        Some(false) => task.job.handle(Input::Fail("The copied keys cannot be saved".into()), now_ms),
+                        Some(true) | None => task.job.extend_wait(now_ms),
+                    }
+                }
+                if outcome.is_none() {
+                    return self.migrations.copy.disk = Some(DiskWait::Save(state));
+                }
+                None
+            }
             (Some(DiskWait::Due), Some(task)) => {
                 let (place, all) =
                     (Durability::Disk { local: true }, WaitFor::Number(self.env.shared.sequencer.next()));
