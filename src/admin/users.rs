@@ -2,12 +2,17 @@
 
 use std::io;
 
-use super::client::{Client, items, refusal};
+use super::client::{Client, refusal};
 use crate::resp::reply::Reply;
 
 pub(super) fn list(client: &mut Client) -> io::Result<Vec<String>> {
-    let lines = items(&client.run("ACL LIST")?).iter().map(|line| line.text().map(Into::into)).collect::<Option<_>>();
-    lines.ok_or(refusal("a line of ACL LIST is not UTF-8"))
+    lines_of(&client.run("ACL LIST")?).ok_or(refusal("a line of ACL LIST is not UTF-8"))
+}
+
+/// Returns `None` unless the reply is a list of texts.
+pub(super) fn lines_of(reply: &Reply) -> Option<Vec<String>> {
+    let Reply::Array(lines) = reply else { return None };
+    lines.iter().map(|line| line.text().map(Into::into)).collect()
 }
 
 pub(super) fn name_in(line: &str) -> &str {

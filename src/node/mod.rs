@@ -168,7 +168,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let mut shared = Shared::new(shards, id, starter);
     shared.choose_initial_shards(&config, restores);
     shared.process.group_ports = ports.as_ref().map(|ports| ports.exchange.clone());
-    group.iter_mut().for_each(|group| group.prepare(&config, &shared));
+    group.iter_mut().for_each(|group| group.prepare(&config, &shared, &users));
     shared.process.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);

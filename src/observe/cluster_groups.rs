@@ -13,6 +13,8 @@ pub(crate) struct ClusterStatus {
     pub state: &'static str,
     /// Sentences for the operator, or empty.
     pub problem: String,
+    /// Whether this node exchanges users with other groups.
+    pub shares_users: bool,
     pub groups: Vec<GroupRow>,
     /// Why the own group's last transfer has failed, or empty.
     pub last_failure: String,
@@ -93,6 +95,7 @@ impl ClusterStatus {
         field("groups_id", &if self.id == 0 { String::new() } else { format!("{:016x}", self.id) });
         field("groups_state", &self.state);
         field("groups_problem", &without_separators(&self.problem));
+        field("groups_share_users", &u8::from(self.shares_users));
         field("groups", &self.groups.len());
         field("groups_down", &self.groups.iter().filter(|group| group.state != "ok").count());
         let owned: usize = self.groups.iter().map(|group| group.slots.len()).sum();

@@ -5,10 +5,9 @@ use std::io::{self, Write};
 use super::nodes::Nodes;
 use super::plan::Layout;
 use super::view::View;
-use crate::admin::client::{Address, Client, accepted, entry, is_final, refusal};
+use crate::admin::client::{Address, accepted, is_final, refusal};
 use crate::admin::users;
 use crate::cluster::groups::MAX_GROUPS;
-use crate::resp::reply::Reply;
 
 /// The reply of FUNCTION DUMP without libraries has only a version and a checksum.
 const EMPTY_DUMP_BYTES: usize = 10;
@@ -54,8 +53,8 @@ pub(super) struct Admission {
     joiners: Vec<usize>,
     /// The first group's function libraries, if it has any and a group is new.
     functions: Option<Vec<u8>>,
-    /// The new groups that get the first group's users, each with its line of the plan.
-    lacking_users: Vec<(usize, String)>,
+    /// A line of the plan for each new group that gets other users.
+    lacking_users: Vec<String>,
     keeps_keys: bool,
 }
 
@@ -75,8 +74,7 @@ impl Admission {
             if index != first {
                 admission.check_data(nodes, group, &groups[first])?;
                 if !group.is_in_cluster() || group.own.version == 0 && group.own.slots.is_empty() {
-                    let change = plan_users(nodes, group, &groups[first])?;
-                    admission.lacking_users.extend(change.map(|text| (index, text)));
+                    admission.lacking_users.extend(plan_users(nodes, group, &groups[first], !group.has_keys())?);
                 }
                 admission.joiners.extend((!has_joined(group, &groups[first])).then_some(index));
             }
@@ -130,7 +128,7 @@ impl Admission {
             (false, Some(_)) => format!("add group '{}', and copy the function libraries to it", group.name),
         };
         let create = first.map(|first| format!("create the cluster with group '{}'", first.name));
-        let users = self.lacking_users.iter().map(|(_, text)| text.clone());
+        let users = self.lacking_users.iter().cloned();
         create.into_iter().chain(self.joiners.iter().map(|index| join(&groups[*index]))).chain(users).collect()
     }
 
@@ -152,11 +150,6 @@ impl Admission {
                 let has_failed_over = nodes.refresh(&first)?.own.epoch != first.own.epoch;
                 return Err(if has_failed_over { io::Error::other(error.to_string()) } else { error });
             }
-        }
-        // The join has shown that the new members can log in as one of these users.
-        for (index, _) in &self.lacking_users {
-            let (wanted, group) = (nodes.with(&first.address, users::list)?, nodes.refresh(&groups[*index])?);
-            nodes.with(&group.address, |client| replace_users(client, &wanted))?;
         }
         Ok(())
     }
@@ -188,38 +181,21 @@ fn functions_of(nodes: &mut Nodes, group: &View) -> io::Result<Option<Vec<u8>>> 
     Ok(Some(dump).filter(|dump| dump.len() > EMPTY_DUMP_BYTES))
 }
 
-/// Describes how an empty group gets the users of an existing cluster, if they differ and both replicate their users.
-/// Warns of users that may stay different.
-fn plan_users(nodes: &mut Nodes, group: &View, first: &View) -> io::Result<Option<String>> {
+/// Describes how a group's first transfer changes its users, if `inherits`. Warns of users that may stay different.
+fn plan_users(nodes: &mut Nodes, group: &View, first: &View, inherits: bool) -> io::Result<Option<String>> {
     let mut read = |node: &View| {
-        nodes.with(&node.address, |client| {
-            let setting = client.request(&["CONFIG", "GET", "group-replicate-acl"])?;
-            // ACL LIST may be denied or renamed.
-            let is_allowed = !matches!(client.request(&["ACL", "LIST"])?, Reply::Error(_));
-            let lines = is_allowed.then(|| users::list(client)).transpose()?;
-            Ok((lines, entry(&setting, "group-replicate-acl").text() == Some("yes")))
-        })
+        // ACL LIST may be denied or renamed.
+        nodes.with(&node.address, |client| Ok(users::lines_of(&client.request(&["ACL", "LIST"])?)))
     };
     let fault = match (read(first)?, read(group)?) {
-        ((None, _), _) | (_, (None, _)) => "cannot be compared by ACL LIST with",
-        ((ours, _), (theirs, _)) if ours == theirs => return Ok(None),
-        ((Some(ours), true), (Some(theirs), true)) if first.is_in_cluster() && !group.has_keys() => {
-            let deleted: String = surplus(&theirs, &ours).map(|name| format!(", and delete '{name}'")).collect();
+        (None, _) | (_, None) => "cannot be compared by ACL LIST with",
+        (ours, theirs) if ours == theirs => return Ok(None),
+        (Some(ours), Some(theirs)) if inherits && first.shares_users && group.shares_users => {
+            let surplus = theirs.iter().map(|line| users::name_in(line)).filter(|name| !users::has_user(&ours, name));
+            let deleted: String = surplus.map(|name| format!(", and delete '{name}'")).collect();
             return Ok(Some(format!("give '{}' the users of '{}'{deleted}", group.name, first.name)));
         }
         _ => "differ from",
     };
     writeln!(io::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name).map(|()| None)
-}
-
-fn replace_users(client: &mut Client, wanted: &[String]) -> io::Result<()> {
-    let existing = users::list(client)?;
-    for line in wanted.iter().filter(|line| !existing.contains(line)) {
-        accepted(users::set(client, line)?)?;
-    }
-    surplus(&existing, wanted).try_for_each(|name| client.run(&format!("ACL DELUSER {name}")).map(drop))
-}
-
-fn surplus<'a>(existing: &'a [String], wanted: &[String]) -> impl Iterator<Item = &'a str> {
-    existing.iter().map(|line| users::name_in(line)).filter(|name| !users::has_user(wanted, name))
 }

@@ -26,6 +26,7 @@ pub(in crate::admin) struct View {
     /// The value of `cluster_groups_state`.
     pub standing: String,
     pub cluster_problem: String,
+    pub shares_users: bool,
     /// The own group's row, which is empty after it has left.
     pub own: Row,
     pub rows: Vec<Row>,
@@ -113,6 +114,7 @@ impl View {
             cluster_id: text("cluster_groups_id"),
             standing: text("cluster_groups_state"),
             cluster_problem: text("cluster_groups_problem"),
+            shares_users: text("cluster_groups_share_users") == "1",
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
             saved_keys: info.number("current_save_keys_processed"),
             last_error: text("cluster_transfer_last_error"),

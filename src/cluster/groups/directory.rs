@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::message::{Stamp, Summary};
+use super::message::{Inventory, Stamp, Summary};
 use crate::group::GroupId;
 use crate::group::wire::{MAX_NUMBER, Wire};
 
@@ -30,6 +30,7 @@ pub(super) struct Entry {
     /// The digest in the primary's last heartbeat.
     digest: Option<u64>,
     pub offsets: Vec<u64>,
+    pub inventory: Inventory,
 }
 
 impl Entry {
@@ -107,9 +108,12 @@ impl Directory {
         }
         let old = self.remove(summary.group());
         self.has_new_addresses |= old.as_ref().is_none_or(|old| old.summary.addresses().ne(summary.addresses()));
+        let term = |Stamp { generation, epoch, .. }| (generation, epoch);
+        let of_same_primary = old.as_ref().filter(|old| term(old.summary.stamp) == term(summary.stamp));
+        let inventory = of_same_primary.map(|old| old.inventory).unwrap_or_default();
         let offsets = old.map(|old| old.offsets).unwrap_or_default();
         self.digest ^= hash(summary.stamp);
-        let entry = Entry { summary, is_down: false, alive_ms: self.now_ms, digest: None, offsets };
+        let entry = Entry { summary, is_down: false, alive_ms: self.now_ms, digest: None, offsets, inventory };
         self.entries.insert(entry.summary.group(), entry);
         self.forgotten = self.summaries().flat_map(|summary| &summary.assignment.forgotten).copied().collect();
         if self.entries.len() > MAX_ENTRIES
@@ -126,9 +130,17 @@ impl Directory {
     }
 
     /// Records a heartbeat, if it comes from the group's latest primary.
-    pub(super) fn on_heartbeat(&mut self, group: GroupId, from: &str, digest: u64, offsets: Vec<u64>) {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        group: GroupId,
+        from: &str,
+        digest: u64,
+        offsets: Vec<u64>,
+        inventory: Inventory,
+    ) {
         if let Some(entry) = self.entries.get_mut(&group).filter(|entry| entry.summary.primary == from) {
-            (entry.alive_ms, entry.digest, entry.offsets) = (self.now_ms, Some(digest), offsets);
+            (entry.alive_ms, entry.digest, entry.offsets, entry.inventory) =
+                (self.now_ms, Some(digest), offsets, inventory);
         }
     }
 

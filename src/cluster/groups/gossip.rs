@@ -42,14 +42,18 @@ impl GroupCluster {
             _ if cluster != self.cluster_id() || self.outline.is_none() => {}
             Body::HandOver { epoch } => self.on_hand_over_request(from, epoch),
             _ if cluster == 0 => {}
-            Body::Heartbeat { group, digest, offsets } => {
-                offsets.into_iter().for_each(|offsets| self.directory.on_heartbeat(group, &from, digest, offsets));
+            Body::Heartbeat { group, digest, offsets, inventory } => {
+                offsets
+                    .into_iter()
+                    .for_each(|offsets| self.directory.on_heartbeat(group, &from, digest, offsets, inventory));
                 if digest != self.directory.digest() {
                     self.begin_exchange(&from);
                 }
             }
             Body::Summary { summary } => self.on_summary(summary),
             Body::Have { stamps, is_reply } => self.on_stamps(&from, &stamps, is_reply),
+            Body::Get { topic, offset } => self.on_part_request(from, topic, offset),
+            Body::Part { part } => self.on_part(&from, part),
         }
     }
 
@@ -99,11 +103,20 @@ impl GroupCluster {
             let contacts: Vec<_> = self.others().take(FIRST_CONTACTS).map(|it| it.summary.primary.clone()).collect();
             contacts.iter().for_each(|to| self.send_stamps(to, false));
         }
+        let has_new_inventory = self.take_new_inventory();
         if self.now_ms >= self.gossip.next_heartbeat_ms {
             self.gossip.next_heartbeat_ms = self.now_ms + HEARTBEAT_MS - self.rng.next_u64() % (HEARTBEAT_MS / 5);
-            let (digest, offsets) = (self.directory.digest(), self.leads().then(|| group.member_offsets()));
-            self.broadcast(self.leads(), &Body::Heartbeat { group: self.group_id(), digest, offsets });
+            self.broadcast(self.leads(), &self.heartbeat(group));
+        } else if has_new_inventory {
+            let primaries: Vec<String> = self.others().map(|entry| entry.summary.primary.clone()).collect();
+            let heartbeat = self.heartbeat(group);
+            primaries.iter().for_each(|to| self.send(to, heartbeat.clone()));
         }
+    }
+
+    fn heartbeat(&self, group: &Group) -> Body {
+        let (digest, offsets) = (self.directory.digest(), self.leads().then(|| group.member_offsets()));
+        Body::Heartbeat { group: self.group_id(), digest, offsets, inventory: self.inventory() }
     }
 
     /// Sends the own group's summary to all nodes, if it has changed.

@@ -17,6 +17,7 @@ pub(crate) struct Settings {
     pub profile: Text,
     /// How long a source keeps its slots closed for a target that has not prepared.
     pub pause_timeout_ms: u64,
+    pub shares_users: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::group::wire::{Text, Wire, wire_enum, wire_struct};
+use crate::group::catalog::{Hex, Topic};
+use crate::group::wire::{Text, Wire, Words, wire_enum, wire_struct};
 use crate::group::{Assignment, Generation, GroupId, MemberOutline};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -18,10 +19,12 @@ wire_struct!(Message { cluster, from, body });
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Body {
     /// `digest` covers the sender's directory. A serving primary adds the replication offsets of its members.
+    /// Its inventory counts only then.
     Heartbeat {
         group: GroupId,
         digest: u64,
         offsets: Option<Vec<u64>>,
+        inventory: Inventory,
     },
     Summary {
         summary: Arc<Summary>,
@@ -46,15 +49,25 @@ pub(super) enum Body {
     HandOver {
         epoch: u64,
     },
+    /// Asks another group's primary for a part of a document.
+    Get {
+        topic: Topic,
+        offset: u64,
+    },
+    Part {
+        part: Part,
+    },
 }
 
 wire_enum!(Body {
-    "heartbeat" => Heartbeat { group, digest, offsets },
+    "heartbeat" => Heartbeat { group, digest, offsets, inventory },
     "summary" => Summary { summary },
     "have" => Have { stamps, is_reply },
     "apply" => Apply { group, name, contact },
     "verdict" => Verdict { contact, refusal },
     "hand-over" => HandOver { epoch },
+    "get" => Get { topic, offset },
+    "part" => Part { part },
 });
 
 impl Message {
@@ -72,6 +85,70 @@ impl Message {
 
     pub(crate) fn decode(line: &str) -> Option<Message> {
         Message::read(&mut line.split_ascii_whitespace())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Part {
+    pub topic: Topic,
+    /// Parts of the same version fit together.
+    pub version: (u64, u64),
+    pub offset: u64,
+    pub is_last: bool,
+    pub bytes: Hex,
+}
+
+wire_struct!(Part { topic, version, offset, is_last, bytes });
+
+/// A primary's statement about its group's users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Inventory {
+    pub users: UsersState,
+    /// A digest of the groups that the sender knows.
+    pub groups: u64,
+}
+
+impl Wire for Inventory {
+    fn write(&self, out: &mut String) {
+        (self.users, self.groups).write(out);
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Inventory> {
+        let is_absent = words.clone().next().is_none();
+        let (users, groups) = if is_absent { (UsersState::EarlierRelease, 0) } else { Wire::read(words)? };
+        Some(Inventory { users, groups })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum UsersState {
+    /// The primary has not been heard, or its majority has yet to confirm the users.
+    #[default]
+    Unknown,
+    /// The primary exchanges neither users nor scripts.
+    EarlierRelease,
+    NotShared,
+    /// The digests of the users that were changed in the cluster, and of the others.
+    Confirmed {
+        changes: u64,
+        others: u64,
+    },
+}
+
+wire_enum!(UsersState {
+    "unknown" => Unknown {},
+    "earlier" => EarlierRelease {},
+    "own" => NotShared {},
+    "users" => Confirmed { changes, others },
+});
+
+impl UsersState {
+    pub(super) fn may_be_shared(self) -> bool {
+        matches!(self, UsersState::Unknown | UsersState::Confirmed { .. })
+    }
+
+    pub(super) fn changes(self) -> Option<u64> {
+        if let UsersState::Confirmed { changes, .. } = self { Some(changes) } else { None }
     }
 }
 

@@ -18,6 +18,7 @@ mod profile;
 mod recovery;
 mod requests;
 mod routing;
+mod sharing;
 mod status;
 mod syntax;
 mod transfer;
@@ -32,6 +33,7 @@ pub(crate) use profile::encode_profile;
 pub(crate) use requests::{CANCELLED, UNCONFIRMED};
 pub use requests::{MAX_RANGES, REQUEST_TIMEOUT_MS};
 pub use routing::HOLD_MS;
+pub(crate) use sharing::{OwnUsers, Wanted};
 pub(crate) use syntax::parse_operation;
 pub(crate) use views::NodeTable;
 
@@ -55,6 +57,7 @@ pub(crate) struct GroupCluster {
     gossip: Gossip,
     requests: Requests,
     round: Round,
+    sharing: sharing::Sharing,
     /// The number of chores so far.
     tickets: u64,
     routing: Routing,
@@ -79,6 +82,7 @@ impl GroupCluster {
             gossip: Gossip::default(),
             requests: Requests::default(),
             round: Round::default(),
+            sharing: Default::default(),
             tickets: 0,
             routing: Routing::default(),
             hold: routing::Hold::default(),
@@ -101,6 +105,7 @@ impl GroupCluster {
         let may_change = self.leads() && self.outline.as_ref().is_some_and(|outline| !outline.is_changing);
         let next = self.step_requests(may_change).or_else(|| may_change.then(|| self.next_assignment(group))?);
         let has_request = next.map(|next| group.request_assignment(next)).is_some();
+        self.step_sharing();
         self.step_routing();
         has_request | self.step_hand_over(group)
     }

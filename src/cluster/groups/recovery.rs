@@ -33,7 +33,7 @@ impl GroupCluster {
     /// Returns a group for which the verification waits. Recovered groups take turns, or two could take the same slot.
     pub(super) fn awaited_group(&self) -> Option<&Entry> {
         self.others().find(|entry| match entry.summary.assignment.is_unverified {
-            _ if !self.directory.agrees_with(entry) => true,
+            _ if !self.directory.agrees_with(entry) || self.may_lack_changes_of(entry) => true,
             true => entry.summary.group() < self.group_id(),
             false => has_transfer_with(entry, self.group_id()),
         })

@@ -20,6 +20,7 @@ impl GroupCluster {
             id: self.cluster_id(),
             state: self.state(),
             problem: self.problem(),
+            shares_users: self.settings.shares_users,
             groups,
             last_failure: self.assignment().failure.as_str().to_owned(),
             transfers: self.stats,
@@ -57,7 +58,9 @@ impl GroupCluster {
         let down: Vec<&str> = self.others().filter(|entry| entry.is_down).map(|entry| &*entry.summary.name).collect();
         let mut names = BTreeSet::from([&self.settings.name]);
         let unknown = usize::from(SLOTS) - self.routing.owners.values().map(|slots| slots.len()).sum::<usize>();
-        if self.may_be_alone(&own) {
+        if let Some(refusal) = self.refusal_of_users() {
+            refusal
+        } else if self.may_be_alone(&own) {
             "This recovered group knows no other group. Start the others. If there are none then send it CLUSTER \
              GROUPS CREATE."
                 .into()
@@ -76,7 +79,7 @@ impl GroupCluster {
         } else if unknown > 0 {
             format!("No known group has {unknown} of the slots. If this lasts then run 'basalt create-cluster' again.")
         } else {
-            String::new()
+            self.difference_of_users().unwrap_or_default()
         }
     }
 

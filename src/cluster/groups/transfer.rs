@@ -123,6 +123,7 @@ impl GroupCluster {
         let basis = outline.map(|outline| (outline.generation, outline.epoch, self.assignment().serial));
         if basis != self.round.basis {
             self.round = Round { basis, began_ms: self.now_ms, ..Round::default() };
+            self.sharing.renew();
         }
     }
 
@@ -204,6 +205,12 @@ impl GroupCluster {
             );
             return Some(Assignment { failure: Text::new(&reason), ..own.clone() });
         }
+        if own.slots.is_empty()
+            && let Err(reason) = self.inherit(peer, !offer.keeps_keys)?
+        {
+            let reason = format!("Group '{}' cannot take the users or scripts: {reason}", self.settings.name);
+            return Some(Assignment { failure: failure_text(&reason), ..own.clone() });
+        }
         let (serial, peer_serial, epoch) = (offer.peer_serial, offer.serial, self.epoch());
         let transfer = Transfer { stage: TransferStage::Importing, peer, serial, peer_serial, epoch, ..offer };
         Some(Assignment { transfer: Some(transfer), failure: Text::default(), ..own.clone() })
@@ -262,7 +269,7 @@ impl GroupCluster {
         self.round.thaw();
         self.round.copy = CopyProgress::Failed(reason.into());
         let has_copies = transfer.stage != TransferStage::Exporting && !transfer.keeps_keys;
-        let failure = Text::new(&reason.chars().take(MAX_FAILURE_CHARS).collect::<String>());
+        let failure = failure_text(reason);
         let transfer = has_copies.then(|| Transfer { stage: TransferStage::Purging, ..transfer.clone() });
         Assignment { transfer, failure, ..own.clone() }
     }
@@ -295,6 +302,10 @@ impl GroupCluster {
         let higher = others.filter(|it| (it.assignment.version, it.group()) > (own.version, self.group_id()));
         own.slots.without(&higher.fold(own.slots.clone(), |kept, it| kept.without(&it.assignment.slots)))
     }
+}
+
+fn failure_text(reason: &str) -> Text {
+    Text::new(&reason.chars().take(MAX_FAILURE_CHARS).collect::<String>())
 }
 
 /// Returns the transfer of `assignment`, unless only the deletion of keys is left.

@@ -30,8 +30,10 @@ use tracing::{info, warn};
 use super::replication::primary::Primary;
 use super::replication::replica::link::Event as LinkEvent;
 use super::{ControlExecutor, Env, order_all};
+use crate::acl::Change;
 use crate::base::clock;
 use crate::base::random::random_u64;
+use crate::cluster::groups::GroupCluster;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
 use crate::group::{Access, Group, Settings, digest_directives};
@@ -140,7 +142,8 @@ impl GroupSide {
     }
 
     /// Sets the state that the shards start with.
-    pub(crate) fn prepare(&mut self, config: &Config, shared: &Shared) {
+    pub(crate) fn prepare(&mut self, config: &Config, shared: &Shared, users: &Change) {
+        self.catalog.set_first_users(config, users);
         self.ports = shared.process.group_ports.clone().map(PortFeed::new);
         shared.set_group_access(Access::default());
         if config.durability == Durability::Async {
@@ -165,6 +168,13 @@ impl GroupSide {
     /// Lends the state machine to the cluster, which calls [`GroupSide::step_soon`] after a request.
     pub(super) fn machine(&mut self) -> &mut Group {
         &mut self.machine
+    }
+
+    /// Exchanges users and scripts with the other groups. Call it before each step of `cluster`.
+    pub(super) fn share_catalog(&mut self, io: &mut ShardIo, env: &Env, cluster: &mut GroupCluster) {
+        if self.catalog.share(io, &env.shared.scripting.registry, &self.machine, cluster) {
+            self.step_soon(io);
+        }
     }
 
     pub(super) fn step_soon(&mut self, io: &mut ShardIo) {

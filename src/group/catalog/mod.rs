@@ -21,6 +21,7 @@ mod note;
 mod roster;
 #[cfg(test)]
 mod tests;
+mod user_list;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -28,12 +29,13 @@ use std::mem::{replace, take};
 
 pub use document::MAX_DOCUMENT_BYTES;
 pub(crate) use document::{Document, Topic, Version};
-pub(crate) use note::Note;
+pub(crate) use note::{Hex, Note};
 pub(crate) use roster::{Roster, SavedUsers};
+pub(crate) use user_list::{UserList, UserName};
 
 use super::peers::MAX_PEERS;
 use document::Term;
-use note::{Announcement, Body, Hex, Progress};
+use note::{Announcement, Body, Progress};
 use roster::Seat;
 
 /// How long a change of users waits for a member that is up but that the majority does not need.
@@ -109,7 +111,19 @@ pub(crate) enum Refusal {
 pub(crate) struct Receipt {
     topic: Topic,
     version: Version,
+    /// The epoch in which it can be confirmed.
+    term: Term,
     written_ms: u64,
+}
+
+impl Receipt {
+    pub(crate) fn is_for_same_write(self, other: Receipt) -> bool {
+        self == Receipt { written_ms: self.written_ms, ..other }
+    }
+
+    pub(crate) fn is_older_than(self, age_ms: u64, now_ms: u64) -> bool {
+        now_ms >= self.written_ms + age_ms
+    }
 }
 
 impl Catalog {
@@ -148,6 +162,16 @@ impl Catalog {
     /// Whether all members accept each other's logins whatever the users are.
     pub(crate) fn has_all_logins(&self, roster: &Roster<'_>) -> bool {
         roster.seats.iter().all(|seat| self.recorded_login(seat).is_some())
+    }
+
+    /// Whether this member replicates users, and so does a majority that is up.
+    pub(crate) fn is_sharing_users(&self, roster: &Roster<'_>) -> bool {
+        self.shares_users && roster.is_majority(|seat| self.progress_of(seat, Topic::Users).is_some())
+    }
+
+    /// Whether a member is up that does not replicate users.
+    pub(crate) fn has_member_with_own_users(&self, roster: &Roster<'_>) -> bool {
+        roster.seats.iter().any(|seat| seat.run.is_some() && self.progress_of(seat, Topic::Users).is_none())
     }
 
     // Input. A call of `step` must follow.
@@ -209,7 +233,7 @@ impl Catalog {
         if !self.may_write(roster) {
             return Err(Refusal::NotPrimary);
         }
-        if topic == Topic::Users && !roster.is_majority(|seat| self.progress_of(seat, topic).is_some()) {
+        if topic == Topic::Users && !self.is_sharing_users(roster) {
             return Err(Refusal::NoMajority);
         }
         let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
@@ -228,7 +252,12 @@ impl Catalog {
             Edit::Replace(_) | Edit::Append(_) => return Err(Refusal::TooLarge),
         }
         (*transfer, self.has_input) = (None, true);
-        Ok(Receipt { topic, version: document.version, written_ms: now_ms })
+        Ok(self.receipt(roster, topic, now_ms))
+    }
+
+    /// Returns the receipt for a document as it is now.
+    pub(crate) fn receipt(&self, roster: &Roster<'_>, topic: Topic, now_ms: u64) -> Receipt {
+        Receipt { topic, version: self.document(topic).version, term: roster.term, written_ms: now_ms }
     }
 
     /// Returns the notes to send, each with its recipient. They must leave before the group's messages of this step.
@@ -269,8 +298,8 @@ impl Catalog {
     /// Returns whether a write is confirmed, or `None` while that is open. Users must be on a majority of the disks.
     /// Scripts need only be in memory, and only on members that have a catalog.
     pub(crate) fn verdict(&mut self, roster: &Roster<'_>, receipt: Receipt, now_ms: u64) -> Option<bool> {
-        let Receipt { topic, version, written_ms } = receipt;
-        if !self.may_write(roster) || version.term < roster.term {
+        let Receipt { topic, version, term, .. } = receipt;
+        if !self.may_write(roster) || term < roster.term {
             return Some(false);
         }
         let is_users = topic == Topic::Users;
@@ -283,11 +312,11 @@ impl Catalog {
         let confirms = |state: &Announcement| state.term == roster.term && state.progress(topic).is_some_and(has_it);
         if !roster.is_majority(|seat| self.announcement_of(seat).map_or(!is_users, confirms)) {
             let is_hopeless = !is_users && !roster.is_majority(|_| true);
-            return (is_hopeless || now_ms >= written_ms + MAJORITY_WAIT_MS).then_some(false);
+            return (is_hopeless || receipt.is_older_than(MAJORITY_WAIT_MS, now_ms)).then_some(false);
         }
         let is_awaited = |progress: Progress| (self.overdue..version).contains(&progress.applied);
         if is_users && roster.seats.iter().any(|seat| self.progress_of(seat, topic).is_some_and(is_awaited)) {
-            if now_ms < written_ms + STRAGGLER_WAIT_MS {
+            if !receipt.is_older_than(STRAGGLER_WAIT_MS, now_ms) {
                 return None;
             }
             self.overdue = version;

@@ -84,7 +84,7 @@ pub(super) struct Progress {
 wire_struct!(Progress { held, applied, saved });
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Hex(pub Vec<u8>);
+pub(crate) struct Hex(pub Vec<u8>);
 
 impl Wire for Hex {
     fn write(&self, out: &mut String) {

@@ -13,7 +13,7 @@ use crate::commands::replication::FailoverRequest;
 use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
-use crate::group::catalog::{Document, Receipt, Version};
+use crate::group::catalog::{Document, Receipt, UserName, Version};
 use crate::journal::log::LogBatch;
 use crate::keyspace::DataDigest;
 use crate::observe::replication::Status;
@@ -134,7 +134,7 @@ pub(crate) enum GroupRequest {
 /// A request about the users and scripts that a group replicates.
 pub(crate) enum CatalogRequest {
     /// Replaces the users. `needs_logins` means that a member may no longer be able to log in as one of them.
-    SetUsers { list: Vec<u8>, needs_logins: bool, answer: Answer<Result<Receipt, Error>> },
+    SetUsers { edit: UsersEdit, needs_logins: bool, answer: Answer<Result<Receipt, Error>> },
     /// Answered when the other members have the change.
     Confirm { receipt: Receipt, answer: Answer<Outcome> },
     /// SCRIPT LOAD, or SCRIPT FLUSH if `loaded` is `None`. Answered when a majority has the change.
@@ -143,6 +143,15 @@ pub(crate) enum CatalogRequest {
     Read(Answer<[Document; 2]>),
     /// The answer to `Order::AdoptUsers`.
     Adopted { logins: Version, users: Version },
+    /// The answer to `Order::MergeUsers`.
+    Merged(Result<Receipt, Error>),
+}
+
+pub(crate) enum UsersEdit {
+    /// All users after a command, and the names of those that it sets or deletes.
+    Command { list: Vec<u8>, names: Vec<UserName> },
+    /// The merge that `Order::MergeUsers` has announced.
+    Merge,
 }
 
 pub(crate) type NamesAnswer = Answer<Option<Arc<[Bytes]>>>;

@@ -75,6 +75,8 @@ pub(crate) enum Order {
     ChangeRole { target: Option<PrimaryAddress>, reports: bool },
     /// To the first shard: apply the users and logins of the group's catalog.
     AdoptUsers,
+    /// To the first shard: check and apply a merge with another group's users, which gives about this list.
+    MergeUsers(Vec<u8>),
     /// To the first shard: run this work on all shards at a barrier.
     PassBarrier(BarrierWork),
 
@@ -175,6 +177,7 @@ impl Shard {
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
             Order::AdoptUsers => group_users::start_adoption(&self.env),
+            Order::MergeUsers(list) => group_users::start_merge(&self.env, list),
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::SelectKeys { id, names } => self.data.select_keys(id, &names),

@@ -109,7 +109,8 @@ async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
             let compiler = Compiler { commands: &shard.env.commands, config: &shard.env.config };
             plan(&shard.access.users, compiler, &args.args()).map(Arc::new)
         })?;
-        let removed = change.removed.clone();
+        let mut removed = change.removed.clone();
+        core.with(|shard, _| removed.retain(|name| shard.access.users.get(name.as_bytes()).is_some()));
         let receipt = group_users::publish(&core, &change).await?;
         absent::warning(&change.set).iter().for_each(|warning| warn!("{warning}"));
         apply(&core, change, Some(asking)).await;
@@ -162,8 +163,12 @@ async fn set_user(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 async fn delete_users(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let changed = change(&call, |users, _, args| {
-        let named = args.iter_from(2).filter_map(|name| users.get(name));
+    let changed = change(&call, |users, compiler, args| {
+        // Another group of the cluster may have a user that this one lacks.
+        let elsewhere = |name| compiler.config.is_in_group_cluster().then(|| compiler.new_user(name).ok()).flatten();
+        let named = args
+            .iter_from(2)
+            .filter_map(|name| users.get(name).map(|user| User::clone(user)).or_else(|| elsewhere(name)));
         let names: BTreeSet<String> = named.map(|user| user.name().to_owned()).collect();
         if names.contains(DEFAULT_USER) {
             return Err(Error::text("ERR The 'default' user cannot be removed"));

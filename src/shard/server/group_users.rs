@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::{acl, reconfigure};
-use crate::acl::{Change, Compiler, list, member};
+use crate::acl::{Change, Compiler, User, Users, list, member};
 use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::catalog::Receipt;
 use crate::runtime::Core;
-use crate::shard::control::{CatalogRequest, ControlRequest};
+use crate::shard::control::{CatalogRequest, ControlRequest, UsersEdit};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, ask_control};
 use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::rebalance::coordinator::with_config_lock;
@@ -43,15 +43,26 @@ pub(super) async fn publish(core: &Rc<Core<Shard>>, change: &Change) -> Result<O
             let refusal = if config.cluster_enabled { ASK_THE_PRIMARY } else { READ_ONLY };
             return if list == list::describe(old) { Ok(None) } else { Err(refusal) };
         }
-        let drops_password = new.default_user().takes_any_password() && !old.default_user().takes_any_password();
-        if drops_password && config.protected_mode && has_remote_members(config) {
-            return Err(PROTECTED_MODE_LOCKS_OUT);
-        }
-        Ok(Some((list, member::loses_access(config, &shard.env.commands, old, &new))))
+        let names = change.set.iter().map(User::name).chain(change.removed.iter().map(String::as_str));
+        let edit = UsersEdit::Command { list, names: names.map(Into::into).collect() };
+        Ok(Some((edit, check_access(&shard.env, old, &new)?)))
     });
-    let Some((list, needs_logins)) = planned? else { return Ok(None) };
-    let request = |answer| ControlRequest::Catalog(CatalogRequest::SetUsers { list, needs_logins, answer });
-    ask_control(core, request).await.ok_or(SHUTTING_DOWN)?.map(Some)
+    let Some((edit, needs_logins)) = planned? else { return Ok(None) };
+    write(core, edit, needs_logins).await.map(Some)
+}
+
+/// Returns whether the members need their own logins after this change of the users. Fails if even those do not help.
+fn check_access(env: &Env, old: &Users, new: &Users) -> Result<bool, Error> {
+    let drops_password = new.default_user().takes_any_password() && !old.default_user().takes_any_password();
+    if drops_password && env.config.protected_mode && has_remote_members(&env.config) {
+        return Err(PROTECTED_MODE_LOCKS_OUT);
+    }
+    Ok(member::loses_access(&env.config, &env.commands, old, new))
+}
+
+async fn write(core: &Rc<Core<Shard>>, edit: UsersEdit, needs_logins: bool) -> Result<Receipt, Error> {
+    let request = |answer| ControlRequest::Catalog(CatalogRequest::SetUsers { edit, needs_logins, answer });
+    ask_control(core, request).await.ok_or(SHUTTING_DOWN)?
 }
 
 fn has_remote_members(config: &Config) -> bool {
@@ -60,7 +71,7 @@ fn has_remote_members(config: &Config) -> bool {
     addresses.filter_map(|address| PrimaryAddress::of_member(address)).any(|address| !is_local(&address.host))
 }
 
-/// Waits until the other members have a published change.
+/// Waits until the other members, and in a cluster the other groups, have a published change.
 pub(super) async fn confirm(core: &Rc<Core<Shard>>, receipt: Option<Receipt>) -> Outcome {
     let Some(receipt) = receipt else { return Ok(()) };
     let request = |answer| ControlRequest::Catalog(CatalogRequest::Confirm { receipt, answer });
@@ -76,6 +87,29 @@ pub(in crate::shard) fn start_adoption(env: &Env) {
     });
 }
 
+/// Starts a merge with another group's users, unless the resulting `list` would lock the members out.
+pub(in crate::shard) fn start_merge(env: &Env, list: Vec<u8>) {
+    let Some((core, tasks)) = env.executor() else { return };
+    let merge = move |core: Rc<Core<Shard>>| async move {
+        let needs_logins = core.with(|shard, _| {
+            let mut new = shard.access.users.clone();
+            new.apply(&change_to(&shard.env, &new, &list));
+            check_access(&shard.env, &shard.access.users, &new)
+        })?;
+        let receipt = write(&core, UsersEdit::Merge, needs_logins).await?;
+        adopt(core).await;
+        Ok(receipt)
+    };
+    tasks.spawn(async move {
+        let result = with_config_lock(&core, merge).await.unwrap_or(Err(SHUTTING_DOWN));
+        core.with(|_, io| send_to_control(io, ControlRequest::Catalog(CatalogRequest::Merged(result))));
+    });
+}
+
+fn change_to(env: &Env, users: &Users, list: &[u8]) -> Change {
+    list::change_to(list, users, Compiler { commands: &env.commands, config: &env.config })
+}
+
 async fn adopt(core: Rc<Core<Shard>>) {
     let read = ask_control(&core, |answer| ControlRequest::Catalog(CatalogRequest::Read(answer)));
     let Some([logins, users]) = read.await else { return };
@@ -85,10 +119,7 @@ async fn adopt(core: Rc<Core<Shard>>) {
         reconfigure::broadcast_config(&core, config).await;
     }
     if users.exists() {
-        let change = Arc::new(core.with(|shard, _| {
-            let compiler = Compiler { commands: &shard.env.commands, config: &shard.env.config };
-            list::change_to(&users.content, &shard.access.users, compiler)
-        }));
+        let change = Arc::new(core.with(|shard, _| change_to(&shard.env, &shard.access.users, &users.content)));
         if !change.set.is_empty() || !change.removed.is_empty() {
             acl::apply(&core, change.clone(), None).await;
             acl::close_replicas_of(&core, &change.removed).await;

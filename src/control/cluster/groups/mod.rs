@@ -84,6 +84,7 @@ fn settings(config: &Config, cores: &[CoreEndpoint]) -> Settings {
         name: config.group.as_ref().map(|line| line.name.clone()).unwrap_or_default(),
         profile: encode_profile(config, cores.to_vec()),
         pause_timeout_ms: config.cluster_manual_failover_timeout,
+        shares_users: config.replicates_users(),
     }
 }
 
@@ -287,6 +288,7 @@ impl ControlExecutor {
         side.advance_chore(io, &self.env, &self.migrations, &mut self.barriers);
         if mem::take(&mut side.needs_step) {
             let (config, was_moving) = (&self.env.config, !side.machine.routing().hidden.is_empty());
+            group.share_catalog(io, &self.env, &mut side.machine);
             let has_request = side.step(io, config, group.machine());
             let has_moved = was_moving && side.machine.routing().hidden.is_empty();
             if has_moved && !config.appendonly && !config.save.0.is_empty() && self.roles.is_replica(&self.replica) {

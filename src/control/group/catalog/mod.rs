@@ -1,6 +1,7 @@
 //! Drives the catalog ([`crate::group::catalog`]): sends its notes, saves and applies its documents, and answers the
 //! commands that change them. `shard/server/group_users.rs` applies users and logins on the shards.
 
+mod cluster;
 mod files;
 mod scripts;
 
@@ -8,17 +9,19 @@ use tracing::warn;
 
 use super::links::MemberLinks;
 use crate::acl::member::own_login;
+use crate::acl::{Change, Users, list};
 use crate::base::clock;
 use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::group::Group;
-use crate::group::catalog::{Catalog, Edit, MAX_DOCUMENT_BYTES, Receipt, Refusal, SavedUsers, Topic};
+use crate::group::catalog::{Catalog, MAX_DOCUMENT_BYTES, Receipt, Refusal, Roster, SavedUsers, Topic};
 use crate::script::Registry;
 use crate::shard::control::CatalogRequest;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::node_state::{NO_QUORUM, READ_ONLY};
 use crate::shard::{Message, ShardIo};
+use cluster::ClusterPart;
 use files::Files;
 use scripts::Scripts;
 
@@ -37,6 +40,7 @@ pub(super) struct CatalogSide {
     catalog: Catalog,
     files: Files,
     scripts: Scripts,
+    cluster: ClusterPart,
     /// Whether the first shard is applying users and logins.
     is_adopting: bool,
     has_logged_full: bool,
@@ -76,6 +80,7 @@ impl CatalogSide {
             catalog,
             files: Files::open().map_err(|error| format!("The group's files in 'dir' cannot be used: {error}"))?,
             scripts: Scripts::default(),
+            cluster: ClusterPart::default(),
             is_adopting: false,
             has_logged_full: false,
             waiting: Vec::new(),
@@ -85,6 +90,15 @@ impl CatalogSide {
     pub(super) fn users(&self) -> Option<&[u8]> {
         let document = self.catalog.document(Topic::Users);
         document.exists().then_some(&document.content[..])
+    }
+
+    /// Keeps the users with which the shards start, if other groups may need them and there is no document.
+    pub(super) fn set_first_users(&mut self, config: &Config, first: &Change) {
+        if config.cluster_enabled && config.group_replicate_acl && self.users().is_none() {
+            let mut users = Users::new(&config.requirepass);
+            users.apply(first);
+            self.cluster.configured = list::describe(&users);
+        }
     }
 
     pub(super) fn saved_users(&self) -> SavedUsers {
@@ -104,37 +118,21 @@ impl CatalogSide {
     }
 
     pub(super) fn on_request(&mut self, io: &mut ShardIo, registry: &Registry, group: &Group, request: CatalogRequest) {
-        let (roster, now_ms) = (group.roster(|_| None), clock::lease_ms());
+        let roster = group.roster(|_| None);
         match request {
             CatalogRequest::SetUsers { needs_logins: true, answer, .. }
                 if self.catalog.may_write(&roster) && !self.catalog.has_all_logins(&roster) =>
             {
                 answer.send(io, Err(LOCKS_OUT));
             }
-            CatalogRequest::SetUsers { list, answer, .. } => {
-                let written = self.catalog.write(&roster, Topic::Users, Edit::Replace(list), now_ms);
-                answer.send(io, written.map_err(refusal_of_users));
-            }
+            CatalogRequest::SetUsers { edit, answer, .. } => answer.send(io, self.write_users(group, edit)),
+            CatalogRequest::Merged(result) => self.cluster.on_applied(result),
             CatalogRequest::Confirm { receipt, answer } => self.waiting.push((receipt, answer)),
             CatalogRequest::ChangeScripts { loaded, answer } => {
-                self.apply_scripts(registry);
-                self.has_logged_full &= loaded.is_some();
-                // Repeat the shard's change of the cache, so that concurrent commands take effect in one order.
-                let document = self.catalog.document(Topic::Scripts);
-                let load = |body: Vec<u8>| self.scripts.load(document, &registry.keep(&body), &body);
-                let edit = loaded.map_or_else(Scripts::flush, load);
-                match self.catalog.write(&roster, Topic::Scripts, edit, now_ms) {
+                match self.write_scripts(registry, &roster, loaded.as_deref()) {
                     Ok(receipt) => self.waiting.push((receipt, answer)),
                     Err(Refusal::NotPrimary | Refusal::NoMajority) => answer.send(io, Err(NO_QUORUM)),
-                    Err(Refusal::TooLarge) => {
-                        if !std::mem::replace(&mut self.has_logged_full, true) {
-                            warn!(
-                                "Group: the loaded scripts exceed {MAX_DOCUMENT_BYTES} bytes. Further ones do not \
-                                 survive a failover. SCRIPT FLUSH makes room."
-                            );
-                        }
-                        answer.send(io, Ok(()));
-                    }
+                    Err(Refusal::TooLarge) => answer.send(io, Ok(())),
                 }
             }
             CatalogRequest::Read(answer) => {
@@ -175,11 +173,35 @@ impl CatalogSide {
         self.files.save(&self.catalog, now_ms);
         for (receipt, answer) in std::mem::take(&mut self.waiting) {
             match self.catalog.verdict(&roster, receipt, now_ms) {
-                Some(is_confirmed) => answer.send(io, is_confirmed.then_some(()).ok_or(UNCONFIRMED)),
+                Some(is_confirmed) => {
+                    self.cluster.on_verdict(io, receipt, is_confirmed.then_some(()).ok_or(UNCONFIRMED), answer)
+                }
                 None => self.waiting.push((receipt, answer)),
             }
         }
         !self.catalog.delays_promotion(&roster)
+    }
+
+    /// Loads a script, or flushes all. This repeats a shard's change of the cache, so that concurrent commands take effect
+    /// in one order.
+    fn write_scripts(
+        &mut self,
+        registry: &Registry,
+        roster: &Roster<'_>,
+        loaded: Option<&[u8]>,
+    ) -> Result<Receipt, Refusal> {
+        self.apply_scripts(registry);
+        self.has_logged_full &= loaded.is_some();
+        let load = |body| self.scripts.load(self.catalog.document(Topic::Scripts), &registry.keep(body), body);
+        let edit = loaded.map_or_else(Scripts::flush, load);
+        let written = self.catalog.write(roster, Topic::Scripts, edit, clock::lease_ms());
+        if written == Err(Refusal::TooLarge) && !std::mem::replace(&mut self.has_logged_full, true) {
+            warn!(
+                "Group: the loaded scripts exceed {MAX_DOCUMENT_BYTES} bytes. Further ones do not survive a failover. \
+                 SCRIPT FLUSH makes room."
+            );
+        }
+        written
     }
 
     fn apply_scripts(&mut self, registry: &Registry) {

@@ -41,12 +41,17 @@ impl Scripts {
         if kept == 0 {
             self.listed = HashSet::new();
         }
-        let mut rest = &document.content[kept.max(flush.len())..];
-        while let Some((length, after)) = rest.split_first_chunk()
-            && let Some((body, after)) = after.split_at_checked(u64::from_le_bytes(*length) as usize)
-        {
-            self.listed.insert(registry.keep(body));
+        self.listed.extend(Scripts::bodies(&document.content, kept).map(|body| registry.keep(body)));
+    }
+
+    /// Iterates over the scripts in a document's content from offset `from` on.
+    pub(super) fn bodies(content: &[u8], from: usize) -> impl Iterator<Item = &[u8]> {
+        let mut rest = content.get(from.max(size_of::<u64>())..).unwrap_or_default();
+        std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let (body, after) = after.split_at_checked(u64::from_le_bytes(*length) as usize)?;
             rest = after;
-        }
+            Some(body)
+        })
     }
 }

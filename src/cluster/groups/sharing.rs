@@ -1,0 +1,291 @@
+//! Keeps the groups' users alike, and gives a group without slots the users and scripts of the cluster.
+//!
+//! A primary's heartbeats carry an [`Inventory`]. A primary that sees changes which it lacks fetches that group's users, and
+//! its driver merges them into the catalog (`group/catalog/user_list.rs`).
+//!
+//! Invariants
+//! - A group announces and sends only users that a majority of its members has saved.
+//! - A change is confirmed when all groups that replicate users announce it, and know the same groups. Any later group
+//!   therefore inherits it from the source of its first slots.
+//! - A recovered group serves only after it has the changes of all others.
+
+use std::sync::Arc;
+
+use tracing::warn;
+
+use super::directory::Entry;
+use super::message::{Body, Inventory, Part, UsersState};
+use super::{GroupCluster, MAX_GROUPS, SILENCE_MS};
+use crate::group::GroupId;
+use crate::group::catalog::{Hex, MAX_DOCUMENT_BYTES, Topic, UserList};
+use crate::group::wire::MAX_NUMBER;
+use crate::slots::SLOTS;
+
+/// The most content in one message. It is sent in hexadecimal, and must fit a link's buffer.
+const PART_BYTES: usize = 64 << 10;
+/// The delay before an unanswered request for a part is repeated.
+const REPEAT_MS: u64 = 250;
+/// How long a fetch waits for a silent group, and the delay after a refused merge.
+const RETRY_MS: u64 = 1000;
+
+/// The users of the own group, as its primary may pass them on.
+#[derive(Clone, Default)]
+pub(crate) struct OwnUsers {
+    state: UsersState,
+    content: Arc<[u8]>,
+}
+
+impl OwnUsers {
+    pub(crate) fn not_shared() -> OwnUsers {
+        OwnUsers { state: UsersState::NotShared, ..OwnUsers::default() }
+    }
+
+    pub(crate) fn confirmed(list: &UserList) -> OwnUsers {
+        let state = UsersState::Confirmed { changes: list.digest(true), others: list.digest(false) };
+        OwnUsers { state, content: list.encode().into() }
+    }
+}
+
+/// What the driver takes from another group's document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    ChangedUsers,
+    AllUsers,
+    Scripts,
+}
+
+#[derive(Default)]
+pub(super) struct Sharing {
+    own: OwnUsers,
+    announced: Option<Inventory>,
+    /// The digests of changes that the own users include. They are forgotten periodically, which bounds them.
+    included: Vec<u64>,
+    forget_ms: u64,
+    fetch: Option<Fetch>,
+    /// Why the last merge of changes was refused, and when to try again.
+    refusal: Option<(String, u64)>,
+    /// The requests for parts since the last step.
+    requests: Vec<(String, Topic, u64)>,
+    /// The outcome of each document that this round has inherited.
+    inherited: Vec<(Wanted, Result<(), String>)>,
+}
+
+struct Fetch {
+    address: String,
+    wanted: Wanted,
+    version: (u64, u64),
+    content: Vec<u8>,
+    stage: Stage,
+}
+
+#[derive(PartialEq)]
+enum Stage {
+    Asking { ask_ms: u64, heard_ms: u64 },
+    Complete,
+    Merging,
+}
+
+impl Wanted {
+    fn topic(self) -> Topic {
+        if self == Wanted::Scripts { Topic::Scripts } else { Topic::Users }
+    }
+}
+
+impl Sharing {
+    /// Drops what belongs to the previous epoch or assignment.
+    pub(super) fn renew(&mut self) {
+        (self.fetch, self.included, self.inherited) = Default::default();
+    }
+
+    fn begin_fetch(&mut self, from: &Entry, wanted: Wanted, now_ms: u64) {
+        let (address, stage) = (from.summary.primary.clone(), Stage::Asking { ask_ms: 0, heard_ms: now_ms });
+        self.fetch.get_or_insert(Fetch { address, wanted, version: (0, 0), content: Vec::new(), stage });
+    }
+}
+
+/// The driver's side. A call of `step` must follow.
+impl GroupCluster {
+    /// Sets the own users, and answers the requests for them and for the document of `scripts`.
+    pub(crate) fn offer_documents(&mut self, users: &OwnUsers, scripts: &[u8]) {
+        let before = std::mem::replace(&mut self.sharing.own, users.clone());
+        self.sharing.included.extend(before.state.changes().filter(|_| before.state != users.state));
+        for (to, topic, offset) in std::mem::take(&mut self.sharing.requests) {
+            let (version, content) = match (topic, users.state) {
+                (Topic::Users, UsersState::Confirmed { changes, others }) => ((changes, others), &*users.content),
+                // This document only grows, until a flush changes its first bytes.
+                (Topic::Scripts, _) => {
+                    ((self.epoch(), scripts.first_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())), scripts)
+                }
+                (Topic::Users | Topic::Logins, _) => continue,
+            };
+            let rest = content.get(offset as usize..).unwrap_or_default();
+            let (bytes, is_last) = (Hex(rest[..rest.len().min(PART_BYTES)].to_vec()), rest.len() <= PART_BYTES);
+            self.send(&to, Body::Part { part: Part { topic, version, offset, is_last, bytes } });
+        }
+    }
+
+    /// Returns a document to merge. The driver asks again only after [`GroupCluster::on_merged`].
+    pub(crate) fn take_document(&mut self) -> Option<(Wanted, Vec<u8>)> {
+        let fetch = self.sharing.fetch.as_mut().filter(|fetch| fetch.stage == Stage::Complete)?;
+        fetch.stage = Stage::Merging;
+        Some((fetch.wanted, std::mem::take(&mut fetch.content)))
+    }
+
+    /// Reports that a majority has the merged document, or why not.
+    pub(crate) fn on_merged(&mut self, result: Result<(), String>) {
+        let sharing = &mut self.sharing;
+        let Some(fetch) = sharing.fetch.take_if(|fetch| fetch.stage == Stage::Merging) else { return };
+        if let (Err(reason), None) = (&result, &sharing.refusal) {
+            warn!("Cluster: the users or scripts from {} are refused: {reason}", fetch.address);
+        }
+        sharing.refusal = result.clone().err().map(|reason| (reason, self.now_ms + RETRY_MS));
+        match fetch.wanted {
+            Wanted::ChangedUsers => sharing.included.extend(result.map(|()| fetch.version.0)),
+            Wanted::AllUsers | Wanted::Scripts => sharing.inherited.push((fetch.wanted, result)),
+        }
+    }
+
+    /// Returns whether all groups have the own changes of users, or `None` while one that is up may still get them and it
+    /// is not `too_late`. The error names those that have not confirmed them.
+    pub(crate) fn verdict_on_users(&self, too_late: bool) -> Option<Result<(), String>> {
+        let own = self.inventory();
+        let lacks = |entry: &&Entry| {
+            let theirs = entry.inventory;
+            theirs.users.may_be_shared() && (theirs.users.changes(), theirs.groups) != (own.users.changes(), own.groups)
+        };
+        let lacking: Vec<&Entry> = self.others().filter(lacks).collect();
+        let knows_all = self.routing.owners.values().map(|slots| slots.len()).sum::<usize>() == usize::from(SLOTS);
+        if !self.is_in_cluster() || lacking.is_empty() && knows_all {
+            return Some(Ok(()));
+        }
+        let names = lacking.iter().map(|entry| format!("'{}'", entry.summary.name));
+        let names: Vec<String> = names.chain((!knows_all).then(|| "an unknown group".into())).collect();
+        (too_late || knows_all && lacking.iter().all(|entry| entry.is_down)).then(|| Err(names.join(" and ")))
+    }
+}
+
+impl GroupCluster {
+    pub(super) fn inventory(&self) -> Inventory {
+        let groups = self.others().fold(self.group_id(), |all, entry| all ^ entry.summary.group());
+        Inventory { users: self.sharing.own.state, groups: groups % MAX_NUMBER }
+    }
+
+    pub(super) fn on_part_request(&mut self, from: String, topic: Topic, offset: u64) {
+        if self.leads() && self.sharing.requests.len() < MAX_GROUPS && self.audience(true).contains(&from) {
+            self.sharing.requests.push((from, topic, offset));
+        }
+    }
+
+    pub(super) fn on_part(&mut self, from: &str, Part { topic, version, offset, is_last, bytes }: Part) {
+        let Some(fetch @ Fetch { stage: Stage::Asking { .. }, .. }) = &mut self.sharing.fetch else { return };
+        if (from, topic, offset) != (&fetch.address, fetch.wanted.topic(), fetch.content.len() as u64) {
+            return;
+        }
+        fetch.content.extend(bytes.0);
+        if std::mem::replace(&mut fetch.version, version) != version && offset > 0
+            || fetch.content.len() > MAX_DOCUMENT_BYTES
+        {
+            self.sharing.fetch = None;
+        } else {
+            fetch.stage = if is_last { Stage::Complete } else { Stage::Asking { ask_ms: 0, heard_ms: self.now_ms } };
+        }
+    }
+
+    pub(super) fn step_sharing(&mut self) {
+        if self.now_ms >= self.sharing.forget_ms {
+            (self.sharing.included, self.sharing.forget_ms) = (Vec::new(), self.now_ms + SILENCE_MS);
+        }
+        if !self.leads() || !self.is_in_cluster() {
+            return self.sharing.refusal = None;
+        }
+        let is_source = |entry: &&Entry| entry.inventory.users.changes().is_some() && self.may_lack_changes_of(entry);
+        let sources: Vec<GroupId> =
+            self.others().filter(|it| !it.is_down).filter(is_source).map(|it| it.summary.group()).collect();
+        // A random choice keeps one stuck group from blocking the others' changes.
+        if !sources.is_empty()
+            && self.may_fetch()
+            && let Some(source) = self.directory.get(sources[self.rng.next_u64() as usize % sources.len()])
+        {
+            self.sharing.begin_fetch(source, Wanted::ChangedUsers, self.now_ms);
+        }
+        self.sharing.refusal.take_if(|(_, retry_ms)| self.now_ms >= *retry_ms + SILENCE_MS);
+        let Some(Fetch { address, wanted, content, stage: Stage::Asking { ask_ms, heard_ms }, .. }) =
+            &mut self.sharing.fetch
+        else {
+            return;
+        };
+        if self.now_ms >= *heard_ms + RETRY_MS {
+            self.sharing.fetch = None;
+        } else if self.now_ms >= *ask_ms {
+            *ask_ms = self.now_ms + REPEAT_MS;
+            let (to, request) = (address.clone(), Body::Get { topic: wanted.topic(), offset: content.len() as u64 });
+            self.send(&to, request);
+        }
+    }
+
+    fn may_fetch(&self) -> bool {
+        self.sharing.own.state != UsersState::Unknown
+            && self.sharing.refusal.as_ref().is_none_or(|(_, retry_ms)| self.now_ms >= *retry_ms)
+    }
+
+    /// Whether the inventory has changed since the last call.
+    pub(super) fn take_new_inventory(&mut self) -> bool {
+        let inventory = self.leads().then(|| self.inventory());
+        std::mem::replace(&mut self.sharing.announced, inventory) != inventory && inventory.is_some()
+    }
+
+    pub(super) fn may_lack_changes_of(&self, entry: &Entry) -> bool {
+        let Sharing { own, included, .. } = &self.sharing;
+        let is_included = |changes| changes == 0 || own.state.changes() == Some(changes) || included.contains(&changes);
+        let theirs = entry.inventory.users;
+        own.state.may_be_shared() && theirs.may_be_shared() && !theirs.changes().is_some_and(is_included)
+    }
+
+    /// Copies the scripts of group `source`, and if `takes_users` its users. Returns the outcome once there is one. After
+    /// an error, the next call tries again.
+    pub(super) fn inherit(&mut self, source: GroupId, takes_users: bool) -> Option<Result<(), String>> {
+        let (entry, may_fetch) = (self.directory.get(source)?, self.may_fetch());
+        let wanted: &[Wanted] = match entry.inventory.users {
+            UsersState::Unknown => return None,
+            UsersState::EarlierRelease => &[],
+            UsersState::Confirmed { .. } if takes_users && self.sharing.own.state.may_be_shared() => {
+                &[Wanted::AllUsers, Wanted::Scripts]
+            }
+            UsersState::Confirmed { .. } | UsersState::NotShared => &[Wanted::Scripts],
+        };
+        let inherited = &mut self.sharing.inherited;
+        if let Some((_, failure)) = inherited.pop_if(|(_, result)| result.is_err()) {
+            return Some(failure);
+        }
+        match wanted.iter().find(|wanted| inherited.iter().all(|(done, _)| done != *wanted)) {
+            Some(next) if may_fetch => self.sharing.begin_fetch(entry, *next, self.now_ms),
+            Some(_) => {}
+            None => return Some(Ok(())),
+        }
+        None
+    }
+
+    pub(super) fn refusal_of_users(&self) -> Option<String> {
+        self.sharing.refusal.as_ref().map(|(reason, _)| format!("This group cannot take the cluster's users: {reason}"))
+    }
+
+    /// Describes a lasting difference between the users of this group and of another one that has slots.
+    pub(super) fn difference_of_users(&self) -> Option<String> {
+        let own = if self.leads() { self.inventory() } else { self.directory.get(self.group_id())?.inventory }.users;
+        let changes = own.changes().filter(|_| !self.assignment().slots.is_empty())?;
+        self.others().filter(|entry| !entry.summary.assignment.slots.is_empty()).find_map(|entry| {
+            let (name, theirs) = (&entry.summary.name, entry.inventory.users);
+            if theirs.changes() == Some(changes) && theirs != own {
+                Some(format!(
+                    "Group '{name}' has other users. Compare ACL LIST. ACL SETUSER NAME gives all groups that user."
+                ))
+            } else {
+                (changes != 0 && !theirs.may_be_shared()).then(|| {
+                    format!(
+                        "Group '{name}' gets no changes of users. It needs an upgrade or 'group-replicate-acl yes'."
+                    )
+                })
+            }
+        })
+    }
+}

@@ -1,0 +1,207 @@
+//! Connects the catalog to a cluster of groups: offers its documents, merges those of other groups, and answers a change of
+//! users once all groups have it. `cluster/groups/sharing.rs` has the protocol.
+//!
+//! Invariants
+//! - Users are merged under the shards' configuration lock, so no command derives a user from an outdated one.
+//! - Of two concurrent changes of one user in different groups, the one that loses gets an error.
+
+use super::scripts::Scripts;
+use super::{CatalogSide, UNCONFIRMED, refusal_of_users};
+use crate::base::clock;
+use crate::cluster::groups::{GroupCluster, OwnUsers, Wanted};
+use crate::commands::{Error, Outcome};
+use crate::group::Group;
+use crate::group::catalog::{Edit, MAJORITY_WAIT_MS, Receipt, Refusal, Roster, Topic, UserList, UserName};
+use crate::script::Registry;
+use crate::shard::control::UsersEdit;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::orders::Order;
+use crate::shard::{Message, ShardIo};
+
+const RECOVERING: Error = Error::text("CLUSTERDOWN This group has yet to compare its users with the other groups.");
+const OVERRIDDEN: Error = Error::text("ERR Another group has changed the same user at the same time. Check ACL LIST.");
+
+#[derive(Default)]
+pub(super) struct ClusterPart {
+    /// The users of the configuration, which count while there is no document.
+    pub configured: Vec<u8>,
+    offered: OwnUsers,
+    /// The cluster and the document for which `offered` is or will be made, and whether it has been.
+    latest: Option<(u64, Receipt, bool)>,
+    merge: Option<Merge>,
+    /// At most one per client.
+    changes: Vec<Change>,
+}
+
+enum Merge {
+    /// The first shard checks and applies these users.
+    Applying {
+        theirs: UserList,
+        replaces: bool,
+    },
+    Confirming(Receipt),
+    Done(Outcome),
+}
+
+/// A command's change that the other groups have yet to confirm.
+struct Change {
+    receipt: Receipt,
+    names: Vec<UserName>,
+    is_overridden: bool,
+    /// Set once the own group has the change.
+    answer: Option<Answer<Outcome>>,
+}
+
+impl ClusterPart {
+    /// Answers a command on which the own group has decided, unless it must also wait for the others.
+    pub(super) fn on_verdict(&mut self, io: &mut ShardIo, receipt: Receipt, outcome: Outcome, answer: Answer<Outcome>) {
+        self.changes.retain(|change| change.receipt != receipt || outcome.is_ok());
+        match self.changes.iter_mut().find(|change| change.receipt == receipt) {
+            Some(change) => change.answer = Some(answer),
+            None => answer.send(io, outcome),
+        }
+    }
+
+    pub(super) fn on_applied(&mut self, result: Result<Receipt, Error>) {
+        self.merge = Some(result.map_or_else(|error| Merge::Done(Err(error)), Merge::Confirming));
+    }
+}
+
+impl CatalogSide {
+    fn user_list(&self, cluster: u64) -> UserList {
+        UserList::parse(self.users().unwrap_or(&self.cluster.configured), cluster)
+    }
+
+    pub(super) fn write_users(&mut self, group: &Group, edit: UsersEdit) -> Result<Receipt, Error> {
+        let place = group.outline().and_then(|outline| outline.assignment).filter(|it| it.cluster != 0 && !it.has_left);
+        let (content, names) = match (edit, place, &self.cluster.merge) {
+            (UsersEdit::Command { list, .. }, None, _) => (list, None),
+            (UsersEdit::Command { .. }, Some(place), _) if place.is_unverified => return Err(RECOVERING),
+            (UsersEdit::Command { list, names }, Some(place), _) => {
+                let mut own = self.user_list(place.cluster);
+                own.change(&names, &UserList::parse(&list, 0), clock::unix_ms());
+                (own.encode(), Some(names))
+            }
+            (UsersEdit::Merge, Some(place), Some(Merge::Applying { theirs, replaces })) => {
+                let old = self.user_list(place.cluster);
+                let mut new = old.clone();
+                new.merge(theirs, *replaces);
+                for change in &mut self.cluster.changes {
+                    change.is_overridden |= change.names.iter().any(|name| old.line_of(name) != new.line_of(name));
+                }
+                (new.encode(), None)
+            }
+            (UsersEdit::Merge, ..) => return Err(UNCONFIRMED),
+        };
+        let written =
+            self.catalog.write(&group.roster(|_| None), Topic::Users, Edit::Replace(content), clock::lease_ms());
+        let receipt = written.map_err(refusal_of_users)?;
+        self.cluster.changes.extend(names.map(|names| Change { receipt, names, is_overridden: false, answer: None }));
+        Ok(receipt)
+    }
+
+    /// Runs before each step of `cluster`. Returns whether the catalog needs a step.
+    pub(in crate::control) fn share(
+        &mut self,
+        io: &mut ShardIo,
+        registry: &Registry,
+        group: &Group,
+        cluster: &mut GroupCluster,
+    ) -> bool {
+        let (roster, now_ms) = (group.roster(|_| None), clock::lease_ms());
+        let is_current = self.update_offer(&roster, cluster.cluster_id(), now_ms);
+        cluster.offer_documents(&self.cluster.offered, &self.catalog.document(Topic::Scripts).content);
+        let document = if self.cluster.merge.is_none() { cluster.take_document() } else { None };
+        if let Some((wanted, content)) = &document {
+            self.cluster.merge = Some(match wanted {
+                Wanted::Scripts => self.add_scripts(registry, &roster, content),
+                Wanted::ChangedUsers | Wanted::AllUsers => {
+                    self.merge_users(io, &roster, cluster.cluster_id(), content, *wanted == Wanted::AllUsers)
+                }
+            });
+        }
+        let outcome = match &self.cluster.merge {
+            Some(Merge::Confirming(receipt)) => {
+                self.catalog.verdict(&roster, *receipt, now_ms).map(|is| is.then_some(()).ok_or(UNCONFIRMED))
+            }
+            Some(Merge::Done(outcome)) => Some(outcome.clone()),
+            Some(Merge::Applying { .. }) | None => None,
+        };
+        if let Some(outcome) = outcome {
+            self.cluster.merge = None;
+            cluster.on_merged(
+                outcome.map_err(|it| String::from_utf8_lossy(it.message()).trim_start_matches("ERR ").into()),
+            );
+        }
+        self.answer_changes(io, &roster, cluster, is_current);
+        document.is_some()
+    }
+
+    /// Offers the users once a majority has them. Returns whether the offered ones are the latest.
+    fn update_offer(&mut self, roster: &Roster<'_>, cluster: u64, now_ms: u64) -> bool {
+        if !self.catalog.may_write(roster) || !self.catalog.is_sharing_users(roster) {
+            let is_certain = self.catalog.may_write(roster) && self.catalog.has_member_with_own_users(roster);
+            self.cluster.offered = if is_certain { OwnUsers::not_shared() } else { OwnUsers::default() };
+            self.cluster.latest = None;
+            return false;
+        }
+        let current = self.catalog.receipt(roster, Topic::Users, now_ms);
+        let known = self.cluster.latest.filter(|(of, receipt, _)| *of == cluster && receipt.is_for_same_write(current));
+        let (_, receipt, mut is_offered) = known.unwrap_or((cluster, current, false));
+        if !is_offered && self.catalog.verdict(roster, receipt, now_ms) == Some(true) {
+            (self.cluster.offered, is_offered) = (OwnUsers::confirmed(&self.user_list(cluster)), true);
+        }
+        self.cluster.latest = Some((cluster, receipt, is_offered));
+        is_offered
+    }
+
+    fn merge_users(
+        &self,
+        io: &mut ShardIo,
+        roster: &Roster<'_>,
+        cluster: u64,
+        content: &[u8],
+        replaces: bool,
+    ) -> Merge {
+        let (old, theirs) = (self.user_list(cluster), UserList::parse(content, cluster));
+        let mut new = old.clone();
+        new.merge(&theirs, replaces);
+        if new == old {
+            return Merge::Confirming(self.catalog.receipt(roster, Topic::Users, clock::lease_ms()));
+        }
+        io.post(0, Message::order(Order::MergeUsers(new.encode())));
+        Merge::Applying { theirs, replaces }
+    }
+
+    fn add_scripts(&mut self, registry: &Registry, roster: &Roster<'_>, content: &[u8]) -> Merge {
+        let mut merge = Merge::Done(Ok(()));
+        for body in Scripts::bodies(content, 0) {
+            match self.write_scripts(registry, roster, Some(body)) {
+                Ok(receipt) => merge = Merge::Confirming(receipt),
+                Err(Refusal::TooLarge) => {}
+                Err(Refusal::NotPrimary | Refusal::NoMajority) => return Merge::Done(Err(UNCONFIRMED)),
+            }
+        }
+        merge
+    }
+
+    fn answer_changes(&mut self, io: &mut ShardIo, roster: &Roster<'_>, cluster: &GroupCluster, is_current: bool) {
+        let partial = |groups| {
+            Error::with(format!(
+                "ERR The change is in effect here, but {groups} did not confirm it. It follows there as soon as possible."
+            ))
+        };
+        self.cluster.changes.retain_mut(|change| {
+            let too_late = change.receipt.is_older_than(MAJORITY_WAIT_MS, clock::lease_ms());
+            let outcome = match &change.answer {
+                None => None,
+                Some(_) if change.is_overridden => Some(Err(OVERRIDDEN)),
+                Some(_) if is_current => cluster.verdict_on_users(too_late).map(|it| it.map_err(partial)),
+                Some(_) => {
+                    (too_late || !self.catalog.may_write(roster)).then(|| Err(partial("the other groups".into())))
+                }
+            };
+            outcome.and_then(|outcome| change.answer.take().map(|answer| answer.send(io, outcome))).is_none()
+        });
+    }
+}
