@@ -12,7 +12,7 @@ use crate::resp::reply::Reply;
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
   A member of a group also needs a quorum, and must have caught up and got its vote.
-  In a cluster of groups only its own group counts, which needs no slots.
+  In a cluster of groups only its own group counts, which needs no slots unless it has lost them.
 primary: it is ready and is not a replica.
 redundant: it is ready, and its group would keep serving after the loss of any one member.";
 
@@ -115,6 +115,7 @@ fn check_ready(client: &mut Client, info: &Info) -> io::Result<()> {
     require(!is_busy, "it is busy running a script")?;
     if let Some(state) = info.get("cluster_groups_state") {
         check_place_in_cluster(state)?;
+        require(info.get("cluster_groups_miss_this_group") != Some("1"), "its group has lost its slots")?;
     } else if info.get("cluster_enabled") == Some("1") {
         let cluster = Info::of(client.request(&["CLUSTER", "INFO"])?)?;
         require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;

@@ -605,9 +605,12 @@ directives! {
         ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),
     /// Port on which any member leads to the current primary. Its connections close at a failover. 0 disables it.
     group_primary_port: u16 = ("group-primary-port", [], PORT, "0", Start, Group),
-    /// Whether a change of users on a group's primary reaches all members. After the first change, the group's users
-    /// replace those of the configuration. All members need the same value.
+    /// Whether a change of users on a group's primary reaches all members, and in a cluster all groups. After the first
+    /// change, the group's users replace those of the configuration. All members need the same value.
     group_replicate_acl: bool = ("group-replicate-acl", [], Kind::YesNo, "no", Start, Group),
+    /// Whether a group whose members have all lost their files takes its slots in a cluster back by itself, without their
+    /// keys. Use it only for a cache.
+    cluster_replace_lost: bool = ("cluster-replace-lost", [], Kind::YesNo, "no", Runtime, Group),
 
     /// Port for TLS connections. 0 disables it. Set `port 0` to allow only TLS.
     tls_port: u16 = ("tls-port", [], PORT, "0", Runtime, Tls),

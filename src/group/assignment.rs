@@ -197,7 +197,8 @@ impl Group {
     /// Returns a lower bound for [`Generation::recoveries`]. Other groups may remember a recovery that this member has
     /// missed, and would ignore one that does not supersede it.
     pub(super) fn least_recoveries(&self, record: &Record) -> u64 {
-        let origin_ms = self.data.clock_origin_ms.filter(|_| record.assignment.is_some());
+        let origin_ms =
+            self.data.clock_origin_ms.filter(|_| record.assignment.is_some() || self.settings.is_in_cluster);
         origin_ms.map_or(0, |origin_ms| (origin_ms + self.now_ms) / 1000)
     }
 

@@ -15,6 +15,8 @@ pub(crate) struct ClusterStatus {
     pub problem: String,
     /// Whether this node exchanges users with other groups.
     pub shares_users: bool,
+    /// Whether a cluster expects this group to serve, although the group is in none.
+    pub is_missed: bool,
     pub groups: Vec<GroupRow>,
     /// Why the own group's last transfer has failed, or empty.
     pub last_failure: String,
@@ -96,6 +98,7 @@ impl ClusterStatus {
         field("groups_state", &self.state);
         field("groups_problem", &without_separators(&self.problem));
         field("groups_share_users", &u8::from(self.shares_users));
+        field("groups_miss_this_group", &u8::from(self.is_missed));
         field("groups", &self.groups.len());
         field("groups_down", &self.groups.iter().filter(|group| group.state != "ok").count());
         let owned: usize = self.groups.iter().map(|group| group.slots.len()).sum();

@@ -239,12 +239,11 @@ impl Tool {
 
     /// Carries out `--replace-lost`. Returns whether it has found a lost group.
     fn replace_lost(&mut self, matches: &ArgMatches, known: &[View]) -> io::Result<bool> {
-        let seed = known.iter().find(|group| group.is_in_cluster());
-        let Some(seed) = seed.filter(|_| matches.get_flag("replace-lost")) else { return Ok(false) };
-        let lost = self.retry(|nodes| {
-            replacement::lost_groups(&known.iter().map(|it| nodes.refresh(it)).collect::<io::Result<Vec<_>>>()?)
-        })?;
-        for Row { name, slots, .. } in &lost {
+        if !matches.get_flag("replace-lost") || !known.iter().any(View::is_in_cluster) {
+            return Ok(false);
+        }
+        let lost = self.retry(|nodes| replacement::lost_groups(nodes, known))?;
+        for (_, Row { name, slots, .. }) in &lost {
             let ranges = slots.to_string().trim().replace(' ', ",");
             writeln!(io::stdout(), "Plan: give up the lost group '{name}' and its keys")?;
             writeln!(
@@ -255,12 +254,8 @@ impl Tool {
         if lost.is_empty() {
             writeln!(io::stdout(), "The cluster has no lost group to replace")?;
         } else if !self.is_dry_run {
-            self.retry(|nodes| replacement::forget(nodes, seed, &lost))?;
-            let groups = self.await_transfers(known)?;
-            let admission = self.retry(|nodes| Admission::check(nodes, &groups, false))?;
-            let mut layout = admission.layout(&groups);
-            let moves: Vec<Move> = lost.iter().flat_map(|row| layout.give(&row.name, &row.slots)).collect();
-            self.carry_out(&groups, &admission, &moves)?;
+            lost.iter().try_for_each(|(new, _)| self.retry(|nodes| replacement::replace(nodes, new)))?;
+            transfers::await_agreement(&mut self.nodes, known, self.wait)?;
         }
         Ok(!lost.is_empty())
     }

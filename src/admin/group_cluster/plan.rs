@@ -126,17 +126,6 @@ impl Layout {
         self.resize(&counts)
     }
 
-    /// Gives `slots` to the group with this name.
-    pub(super) fn give(&mut self, name: &str, slots: &Ranges) -> Vec<Move> {
-        let (mut moves, Some(to)) = (Vec::new(), self.names.iter().position(|it| it == name)) else {
-            return Vec::new();
-        };
-        for from in (0..self.slots.len()).filter(|from| *from != to) {
-            self.apply(&mut moves, Move { from, to, slots: slots.intersection(&self.slots[from]), keeps_keys: false });
-        }
-        moves
-    }
-
     /// Gives each group the slots in which it has keys, together with the empty slots after them.
     pub(super) fn follow_keys(&mut self, used: &[Ranges]) -> Result<Vec<Move>, String> {
         let mut wanted = vec![Ranges::default(); used.len()];

@@ -39,6 +39,9 @@ impl GroupCluster {
         match body {
             Body::Apply { group, name, contact } => self.on_application(&from, group, &name, contact),
             Body::Verdict { contact, refusal } => self.on_verdict(cluster, &contact, refusal),
+            body if cluster != 0 && self.cluster_id() == 0 && self.outline.is_some() => {
+                self.on_message_from_outside(Message { cluster, from, body })
+            }
             _ if cluster != self.cluster_id() || self.outline.is_none() => {}
             Body::HandOver { epoch } => self.on_hand_over_request(from, epoch),
             _ if cluster == 0 => {}

@@ -18,6 +18,8 @@ pub(crate) struct Settings {
     /// How long a source keeps its slots closed for a target that has not prepared.
     pub pause_timeout_ms: u64,
     pub shares_users: bool,
+    /// Whether [`Operation::Replace`] needs no operator.
+    pub replaces_lost: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,6 +86,8 @@ pub(crate) enum Operation {
         contact: String,
         keeps_keys: bool,
     },
+    /// Takes the place that a cluster keeps for a group with this name and these addresses.
+    Replace,
     Leave,
     Move {
         target: String,

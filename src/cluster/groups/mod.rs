@@ -16,6 +16,7 @@ mod interface;
 mod message;
 mod profile;
 mod recovery;
+mod replacement;
 mod requests;
 mod routing;
 mod sharing;
@@ -25,6 +26,8 @@ mod transfer;
 mod views;
 
 use std::sync::Arc;
+
+use tracing::warn;
 
 pub use directory::{MAX_GROUPS, SILENCE_MS};
 pub(crate) use interface::{Chore, CopyOrder, CopyProgress, Operation, Routing, Settings};
@@ -54,6 +57,7 @@ pub(crate) struct GroupCluster {
     /// The own group at the last step. `None` while this node is not a member.
     outline: Option<Arc<Outline>>,
     directory: Directory,
+    caller: replacement::Caller,
     gossip: Gossip,
     requests: Requests,
     round: Round,
@@ -79,6 +83,7 @@ impl GroupCluster {
             address: String::new(),
             outline: None,
             directory: Directory::decode(saved, now_ms),
+            caller: Default::default(),
             gossip: Gossip::default(),
             requests: Requests::default(),
             round: Round::default(),
@@ -122,7 +127,8 @@ impl GroupCluster {
         group.address().clone_into(&mut self.address);
         (self.outline, self.has_news) = (outline.map(Arc::new), true);
         if self.outline.is_some() && self.directory.cluster() != self.assignment().cluster {
-            self.directory = Directory::new(self.assignment().cluster, now_ms);
+            let (cluster, known) = (self.assignment().cluster, std::mem::take(&mut self.caller).directory);
+            self.directory = if known.cluster() == cluster { known } else { Directory::new(cluster, now_ms) };
             self.routing.owners.clear();
             self.gossip.restart();
         }
@@ -133,8 +139,11 @@ impl GroupCluster {
     fn next_assignment(&mut self, group: &Group) -> Option<Assignment> {
         let own = self.assignment();
         match &own.transfer {
+            _ if own.cluster == 0 && self.settings.replaces_lost => self.replacement(&own).ok().inspect(|_| {
+                warn!("Cluster: this group takes the place of the lost group of its name, because of 'cluster-replace-lost'.");
+            }),
             _ if !self.is_in_cluster() => None,
-            _ if own.is_unverified => self.verify(&own),
+            _ if own.is_unverified => self.inherit_as_replacement().and_then(|()| self.verify(&own)),
             Some(transfer) => self.advance_transfer(group, &own, transfer),
             None => self.accept_offer(&own),
         }

@@ -20,6 +20,11 @@ const LISTEN_MS: u64 = 3 * HEARTBEAT_MS;
 /// The most forgotten groups that an assignment names. An older one is listed again, without slots.
 pub(super) const MAX_FORGOTTEN: usize = 32;
 
+pub(super) fn add_forgotten(forgotten: &mut Vec<GroupId>, group: GroupId) {
+    forgotten.push(group);
+    forgotten.drain(..forgotten.len().saturating_sub(MAX_FORGOTTEN));
+}
+
 fn has_transfer_with(entry: &Entry, group: GroupId) -> bool {
     undecided(&entry.summary.assignment).is_some_and(|transfer| transfer.peer == group)
 }
@@ -35,7 +40,8 @@ impl GroupCluster {
         self.others().find(|entry| match entry.summary.assignment.is_unverified {
             _ if !self.directory.agrees_with(entry) || self.may_lack_changes_of(entry) => true,
             true => entry.summary.group() < self.group_id(),
-            false => has_transfer_with(entry, self.group_id()),
+            false => undecided(&entry.summary.assignment)
+                .is_some_and(|it| it.peer == self.group_id() || self.directory.is_forgotten(it.peer)),
         })
     }
 
@@ -135,8 +141,7 @@ impl GroupCluster {
         warn!("Cluster: group '{name}' is forgotten, and this group takes its {} slots.", slots.len());
         // An unverified assignment must not get a higher version. Its verification takes the slots.
         let mut next = if own.is_unverified { own.clone() } else { self.claim(own, &slots) };
-        next.forgotten.push(group);
-        next.forgotten.drain(..next.forgotten.len().saturating_sub(MAX_FORGOTTEN));
+        add_forgotten(&mut next.forgotten, group);
         Ok(next)
     }
 }

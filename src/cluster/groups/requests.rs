@@ -77,6 +77,7 @@ impl GroupCluster {
             _ if !self.leads() => return Err(format!("TRYAGAIN This member is not the primary. Ask {primary}.")),
             _ if self.directory.is_forgotten(self.group_id()) => return Err(format!("ERR {}", self.problem())),
             Operation::Create => (Some(self.create(&own)?), Wait::Record),
+            Operation::Replace => (Some(self.replacement(&own)?), Wait::Record),
             Operation::Join { contact, keeps_keys } => {
                 self.check_members()?;
                 (None, Wait::Verdict { contact, keeps_keys, repeat_ms: 0 })
@@ -104,7 +105,7 @@ impl GroupCluster {
     }
 
     /// Checks that all members can follow the group into a cluster.
-    fn check_members(&self) -> Result<(), String> {
+    pub(super) fn check_members(&self) -> Result<(), String> {
         let mut members = self.outline.iter().filter(|it| it.assignment.is_none()).flat_map(|it| &it.members);
         match members.find(|member| !member.is_up || member.profile.is_none()) {
             Some(member) if member.is_up => {

@@ -77,7 +77,9 @@ impl GroupCluster {
             }
         }
         let successor = self.later_primary(outline);
-        let is_barred = own.is_unverified || self.directory.is_forgotten(self.group_id());
+        let is_barred = own.is_unverified
+            || self.directory.is_forgotten(self.group_id())
+            || self.predecessor().is_some_and(|old| old.group() == self.group_id());
         let is_electing = !outline.is_serving && successor.is_none();
         if is_barred || !outline.has_caught_up || successor.is_some() {
             closed = closed.union(&routed);

@@ -21,6 +21,7 @@ impl GroupCluster {
             state: self.state(),
             problem: self.problem(),
             shares_users: self.settings.shares_users,
+            is_missed: self.predecessor().is_some(),
             groups,
             last_failure: self.assignment().failure.as_str().to_owned(),
             transfers: self.stats,
@@ -50,6 +51,10 @@ impl GroupCluster {
         let own = self.assignment();
         if self.directory.is_forgotten(self.group_id()) {
             return "The cluster has forgotten this group. It keeps its keys but serves nothing.".into();
+        } else if self.predecessor().is_some() {
+            return "A cluster has lost this group's earlier state. Restore its files or run 'basalt add-group \
+                    --replace-lost'."
+                .into();
         } else if self.outline.is_some() && own.cluster == 0 && own.slots.is_empty() {
             return "This group has no slots yet. Run 'basalt create-cluster' or 'basalt add-group'.".into();
         } else if !self.is_in_cluster() {

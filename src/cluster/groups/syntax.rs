@@ -49,6 +49,7 @@ fn parse_groups(args: &Args<'_>) -> Result<Operation, Error> {
     let has_option = args.len() > 4 && args.is(args.len() - 1, if action == "forget" { "force" } else { "keepkeys" });
     Ok(match (action.as_str(), args.len() - usize::from(has_option)) {
         ("create", 3) => Operation::Create,
+        ("replace", 3) => Operation::Replace,
         ("leave", 3) => Operation::Leave,
         ("cancel", 3) => Operation::Cancel,
         ("forget", end) if end == 4 || (6..=5 + MAX_GROUPS).contains(&end) && args.is(4, "without") => {

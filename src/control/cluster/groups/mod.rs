@@ -85,6 +85,7 @@ fn settings(config: &Config, cores: &[CoreEndpoint]) -> Settings {
         profile: encode_profile(config, cores.to_vec()),
         pause_timeout_ms: config.cluster_manual_failover_timeout,
         shares_users: config.replicates_users(),
+        replaces_lost: config.cluster_replace_lost,
     }
 }
 
