@@ -4,6 +4,7 @@
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
+mod arguments;
 mod backup;
 pub(crate) mod client;
 mod console;

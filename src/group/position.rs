@@ -36,11 +36,16 @@ impl EpochId {
         format!("{}{:016x}", EpochId::prefix(self.tag, self.epoch), self.start)
     }
 
+    /// Returns the digits of the tag in a replication ID.
+    pub(crate) fn generation_in(id: &str) -> Option<&str> {
+        id.get(..16)
+    }
+
     /// Reads a replication ID. Returns `None` unless a primary of generation `tag` has made it.
     pub(crate) fn parse(id: &str, tag: u64) -> Option<EpochId> {
         let number = |digits: Option<&str>| u64::from_str_radix(digits?, 16).ok();
         let (epoch, start) = (number(id.get(16..24))?, number(id.get(24..))?);
-        (number(id.get(..16))? == tag).then_some(EpochId { tag, epoch, start })
+        (number(EpochId::generation_in(id))? == tag).then_some(EpochId { tag, epoch, start })
     }
 }
 

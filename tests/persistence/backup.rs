@@ -160,3 +160,14 @@ fn a_backup_of_the_first_format_is_restored() {
     conn.ok("AUTH app secret");
     assert_eq!(conn.ok("GET key").text(), "value");
 }
+
+#[test]
+fn a_source_that_restarts_fails_the_backup() {
+    let (source, folder) = (Server::basalt(&["--repl-diskless-sync-delay", "1000"]), TempDir::new());
+    source.conn().ok("SET key 1");
+    let (tool, port) = (Tool::start(&line("backup", &folder, &source)), source.port);
+    wait_until("the backup waits", || source.conn().ok("INFO replication").text().contains("connected_slaves:1"));
+    drop(source);
+    let _empty = Launch::basalt().port(port).args(&AT_ONCE).start();
+    assert_says(&tool.finish(1), "has restarted");
+}

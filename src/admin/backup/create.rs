@@ -1,5 +1,6 @@
 //! `basalt backup`: downloads snapshots until every slot is in one, and then writes the manifest.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,7 +31,8 @@ pub(in crate::admin) fn create(matches: &ArgMatches) -> io::Result<()> {
     let mut draft = claim(&folder).map_err(failure_of(&folder))?;
     let manifest = Manifest { began_unix_ms: unix_ms(), parts: Vec::new() };
     let (wait, round) = (deployment.wait, Round::default());
-    let mut backup = Backup { folder, deployment, manifest, round, files: 0, wasted_rounds: 0 };
+    let mut backup =
+        Backup { folder, deployment, manifest, round, files: 0, wasted_rounds: 0, lineages: HashMap::new() };
     Progress::watch(wait, |progress| backup.step(progress))?;
     let Backup { folder, manifest, .. } = backup;
     let mut complete = || {
@@ -71,6 +73,8 @@ struct Backup {
     /// The number of file names that have been used.
     files: usize,
     wasted_rounds: u32,
+    /// The first lineage of each source.
+    lineages: HashMap<String, String>,
 }
 
 /// The downloads that run at the same time.
@@ -108,6 +112,14 @@ impl Backup {
 
     fn begin_round(&mut self) -> io::Result<()> {
         let (mut nodes, missing) = (self.deployment.survey()?, self.manifest.missing_slots());
+        for node in nodes.iter().filter(|node| !node.slots.intersection(&missing).is_empty()) {
+            if *self.lineages.entry(node.name.clone()).or_insert_with(|| node.lineage.clone()) != node.lineage {
+                let name = &node.name;
+                return Err(refusal(format!(
+                    "'{name}' has restarted, and may have lost writes. Check it, and run this again"
+                )));
+            }
+        }
         self.round.total_keys = nodes.iter().map(|node| node.keys).sum();
         nodes.retain(|node| !node.slots.intersection(&missing).is_empty());
         for node in nodes.into_iter().take(MAX_DOWNLOADS) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
 use crate::admin::group_cluster::View;
+use crate::group::EpochId;
 use crate::slots::Ranges;
 
 /// The fewest steps of a group's serial number in which a slot can leave the group and return.
@@ -20,6 +21,8 @@ pub(super) struct Node {
     pub name: String,
     /// Changes with each restart, election and promotion, after which acknowledged writes may be missing.
     pub identity: String,
+    /// Changes when a node outside a group restarts, or a group forms anew or is recovered by force.
+    pub lineage: String,
     /// The slots whose latest values it has. A node outside groups and clusters has all, even as a replica.
     pub slots: Ranges,
     pub is_replica: bool,
@@ -45,6 +48,12 @@ impl Node {
             identity: ["run_id", "group_epoch", "master_replid2"]
                 .map(|name| info.get(name).unwrap_or_default())
                 .join(" "),
+            lineage: match group {
+                Some(_) => info.get("master_replid").and_then(EpochId::generation_in),
+                None => info.get("run_id"),
+            }
+            .unwrap_or_default()
+            .into(),
             slots: Ranges::all(),
             is_replica: info.get("role") != Some("master"),
             keys: info.sum_over_databases("keys"),

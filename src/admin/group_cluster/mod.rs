@@ -16,10 +16,10 @@ mod view;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command};
 
+use super::arguments::{begin_resumable, flag, resumable};
 use super::client::{Address, NODE_PORT, Options, refusal, retry};
-use crate::base::sys;
 use crate::slots::SLOTS;
 use admission::Admission;
 use memory::Weights;
@@ -27,10 +27,6 @@ use nodes::Nodes;
 use plan::{Layout, Move};
 use view::Row;
 pub(super) use view::View;
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
 
 pub(super) fn plan_flags() -> [Arg; 2] {
     [
@@ -45,15 +41,9 @@ pub(super) fn replace_lost_flag() -> Arg {
 }
 
 fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
-    let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u16));
-    Command::new(name)
-        .bin_name(format!("basalt {name}"))
-        .about(format!("{about} Run it again after an interruption."))
+    let node = Arg::new("node").value_name("CLUSTER-NODE").help("HOST[:PORT] of any node of the cluster");
+    resumable(name, about, subject.into_iter().chain([node]).map(|arg| arg.required(true)).chain(plan_flags()))
         .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
-        .args(subject.map(|subject| subject.required(true)))
-        .arg(Arg::new("node").value_name("CLUSTER-NODE").required(true).help("HOST[:PORT] of any node of the cluster"))
-        .args(plan_flags())
-        .arg(wait.default_value("300").help("Fail after this time without progress"))
 }
 
 pub(super) fn add_command() -> Command {
@@ -198,11 +188,9 @@ struct Tool {
 
 impl Tool {
     fn of(matches: &ArgMatches) -> io::Result<Tool> {
-        // PID 1 in a container receives only the signals for which it has a handler.
-        [libc::SIGTERM, libc::SIGINT].into_iter().for_each(sys::exit_on_signal);
         Ok(Tool {
             nodes: Nodes::new(Options::of(matches)?),
-            wait: Duration::from_secs(matches.get_one::<u16>("wait").copied().unwrap_or_default().into()),
+            wait: begin_resumable(matches),
             is_dry_run: matches.get_flag("dry-run"),
             ignores_memory: matches.get_flag("ignore-memory"),
         })

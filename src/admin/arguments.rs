@@ -1,0 +1,28 @@
+//! What the long-running tools have in common on their command lines.
+
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+
+use crate::base::sys;
+
+pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+/// Returns a tool that can be run again, with the option `--wait` after its own `args`.
+pub(super) fn resumable(name: &'static str, about: &str, args: impl IntoIterator<Item = Arg>) -> Command {
+    let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u16));
+    Command::new(name)
+        .bin_name(format!("basalt {name}"))
+        .about(format!("{about} Run it again after an interruption."))
+        .args(args)
+        .arg(wait.default_value("300").help("Fail after this time without progress"))
+}
+
+/// Lets signals interrupt the tool, and returns how long it may make no progress.
+pub(super) fn begin_resumable(matches: &ArgMatches) -> Duration {
+    // PID 1 in a container receives only the signals for which it has a handler.
+    [libc::SIGTERM, libc::SIGINT].into_iter().for_each(sys::exit_on_signal);
+    Duration::from_secs(matches.get_one::<u16>("wait").copied().unwrap_or_default().into())
+}
