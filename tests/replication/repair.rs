@@ -80,12 +80,8 @@ fn a_replica_resumes_after_an_absence_longer_than_the_backlog() {
     });
 }
 
-#[test]
-fn only_the_keys_that_differ_are_sent() {
-    let (old, new) = diverged(&[]);
-    let below = Node::start(Basalt(1), &[]);
-    follow(&below, &old);
-    for (node, name, db) in [(&old, "old", 1), (&new, "new", 2)] {
+fn write_all_kinds(old: &Node, new: &Node) {
+    for (node, name, db) in [(old, "old", 1), (new, "new", 2)] {
         let key = |number: i64| format!("{{kept}}{}", number * 10 + db);
         run(node, &format!("MOVE {} {db};COPY a {name} DB 3;SORT list STORE sorted:{name}", key(1)));
         run(node, &format!("PEXPIRE {} 1;EXPIRE {} 1000;HSETEX {name} EX 1000 FIELDS 1 f v", key(2), key(3)));
@@ -94,6 +90,14 @@ fn only_the_keys_that_differ_are_sent() {
         let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
         assert_eq!(node.conn().argv(&["FUNCTION", "LOAD", &code]).text(), name);
     }
+}
+
+#[test]
+fn only_the_keys_that_differ_are_sent() {
+    let (old, new) = diverged(&[]);
+    let below = Node::start(Basalt(1), &[]);
+    follow(&below, &old);
+    write_all_kinds(&old, &new);
     follow(&old, &new);
     assert_eq!(syncs(&new), (0, 1));
     assert!(new.info().number("sync_repair_keys") < 30 && !old.log().contains("Flushing old data"));
@@ -374,4 +378,86 @@ fn a_watched_replica_is_not_repaired_into_the_empty_files_of_its_primary() {
     wait_until("the replica refuses", || replica.info().has("master_sync_refused"));
     assert!(syncs(&primary).1 > 0);
     expect_replies(&mut replica.conn(), "DBSIZE => :3");
+}
+
+/// Returns a description of the keys and functions.
+fn contents(node: &Node) -> String {
+    wait_until("the data is loaded", || !node.conn().cmd("DBSIZE").is_error());
+    format!("{:?}", ["DEBUG DIGEST", "FUNCTION LIST"].map(|line| node.conn().ok(line)))
+}
+
+#[test]
+fn a_repair_is_in_the_append_only_file_without_a_rewrite() {
+    let (mut old, new) = diverged(&LOGS);
+    write_all_kinds(&old, &new);
+    old.set("rdb-key-save-delay", "1000000");
+    for _ in 0..2 {
+        run(&old, "REPLICAOF NO ONE;SELECT 3;INCR discarded");
+        follow(&old, &new);
+        let mut conn = new.conn();
+        conn.ok("INCR a");
+        assert_eq!(conn.ok("WAITAOF 0 1 20000").items()[1].int(), 1);
+    }
+    old.kill();
+    assert!(old.log().matches("AOF rewrite finished").count() == 0);
+    old.write_file(&format!("{}\nreplicaof 127.0.0.1 {}\n", old.config_file(), new.port));
+    old.restart();
+    wait_synced(&new, &[&old]);
+    assert_eq!((contents(&old), syncs(&new)), (contents(&new), (0, 2)));
+}
+
+#[test]
+fn a_node_that_is_promoted_after_a_sync_keeps_its_acknowledged_writes() {
+    in_parallel(vec!["yes", "no"], |repairs| {
+        let (mut old, new) = diverged(&LOGS);
+        run(&old, &format!("CONFIG SET rdb-key-save-delay 300 repl-repair {repairs}"));
+        follow(&old, &new);
+        run(&old, "REPLICAOF NO ONE;INCR acknowledged");
+        let before = contents(&old);
+        old.kill();
+        old.restart();
+        assert_eq!(contents(&old), before);
+    });
+}
+
+#[test]
+fn a_repair_runs_beside_a_save_and_leaves_its_cut() {
+    let (old, mut new) = diverged(&[]);
+    let saved = contents(&new);
+    run(&new, "CONFIG SET rdb-key-save-delay 600;BGSAVE");
+    write_all_kinds(&old, &new);
+    follow(&old, &new);
+    assert_eq!((syncs(&new), contents(&old)), ((0, 1), contents(&new)));
+    wait_until("the save ends", || new.log().contains("DB saved on disk"));
+    assert!(new.log().find("Repairing") < new.log().find("DB saved on disk"));
+    new.kill();
+    new.restart();
+    assert_eq!(contents(&new), saved);
+}
+
+#[test]
+fn a_crash_at_any_step_of_a_repair_leaves_the_old_data_or_the_new() {
+    let steps =
+        ["has diverged", "only the keys that differ", "Loading DB", "Done loading RDB", "Finished with success"];
+    in_parallel(
+        vec![(&LOGS[..], "PING"), (&LOGS[..1], "WAITAOF 1 0 0"), (&[("save", "3600 1")], "SAVE")],
+        |&(files, persist)| {
+            for step in steps {
+                let (mut old, mut new) = diverged(files);
+                fill(&old, "lost", 3000, "v");
+                for node in [&old, &new] {
+                    let mut conn = node.conn();
+                    conn.ok("INCR last");
+                    wait_until("the data is on disk", || !conn.cmd(persist).is_error());
+                }
+                let before = [&old, &new].map(contents);
+                old.set("key-load-delay", "5000");
+                old.replicate(new.port);
+                wait_until(step, || old.log().contains(step));
+                [&mut old, &mut new].into_iter().for_each(Node::kill);
+                [&mut old, &mut new].into_iter().for_each(Node::restart);
+                assert!(before.contains(&contents(&old)) && before[1] == contents(&new), "{step}");
+            }
+        },
+    );
 }

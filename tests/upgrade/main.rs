@@ -47,6 +47,7 @@ mod library_paths;
 mod modules;
 mod proofs;
 mod replication;
+mod rolling;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ first=87393bf
 if [ -n "${BASALT_RELEASED:-}" ]; then
     set -- "${1:-$first}"
 elif [ $# -eq 0 ]; then
-    set -- "$first" 7163354
+    set -- "$first" 7163354 a1d9f20c
 fi
 
 run_suite() {
@@ -28,9 +28,10 @@ for commit; do
     fi
     case $commit in
     # The first release has no groups.
-    "$first"*) run_suite --skip a_group_is_shared ;;
+    "$first"*) run_suite --skip a_group_is_shared --skip rolling ;;
     *)
-        run_suite
+        # The second release has neither shared users nor clusters of groups.
+        if [ "${commit#7163354}" = "$commit" ]; then run_suite; else run_suite --skip rolling; fi
         tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/debug/basalt" restart --released "$binary" --megabytes 20
         ;;
     esac

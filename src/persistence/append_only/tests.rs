@@ -38,12 +38,24 @@ struct History {
     has_base: bool,
     /// The number of records in the base that is being written, if any.
     rewrites: Option<usize>,
+    /// The number of records that would show only a part of the increments that were added together.
+    half: Option<usize>,
 }
 
 impl History {
     fn new(seed: u64) -> History {
         let (disk, rng) = (SimulatedDisk::new(seed), Rng::new(!seed));
-        History { disk, rng, files: None, made: 0, synced: 0, exists: false, has_base: false, rewrites: None }
+        History {
+            disk,
+            rng,
+            files: None,
+            made: 0,
+            synced: 0,
+            exists: false,
+            has_base: false,
+            rewrites: None,
+            half: None,
+        }
     }
 
     fn step(&mut self) {
@@ -58,6 +70,7 @@ impl History {
             3..=8 => self.append(),
             9..=11 => self.sync(),
             12 => self.abandon(),
+            13 if self.rewrites.is_none() && self.has_base => self.add_together(),
             _ if self.rewrites.is_none() => self.begin_base(),
             _ => self.finish_base(),
         }
@@ -147,6 +160,15 @@ impl History {
         assert!(!self.has_base || self.made >= self.synced);
     }
 
+    fn add_together(&mut self) {
+        let records = [record(self.made), record(self.made + 1)];
+        (self.half, self.made) = (Some(self.made + 1), self.made + 2);
+        match self.files().add_together(&[&[HEAD, &records[0]], &[HEAD, &records[1]], &[HEAD]]) {
+            Ok(()) => self.record_successful_sync(),
+            Err(_) => self.files = None,
+        }
+    }
+
     fn begin_base(&mut self) {
         match self.files().begin_increment(HEAD) {
             Ok(()) => {
@@ -203,11 +225,12 @@ impl History {
         (self.rewrites, self.files) = (None, None);
         let Some(mut files) = AppendOnly::open(self.disk.clone(), FOLDER, FILE).unwrap() else {
             assert!(!self.exists, "it was on disk");
-            (self.made, self.has_base) = (0, false);
+            (self.made, self.has_base, self.half) = (0, false, None);
             return;
         };
         let found = load(&self.disk, &mut files);
         assert!((self.synced..=self.made).contains(&found), "{found} of {}, {} were synced", self.made, self.synced);
+        assert_ne!(Some(found), self.half.take());
         files.resume().unwrap();
         self.files = Some(files);
         self.made = found;

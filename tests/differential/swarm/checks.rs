@@ -9,7 +9,7 @@ use super::plan::Topology;
 use crate::common::conn::{encode, escape};
 use crate::common::contents::Contents;
 use crate::common::node::Info;
-use crate::common::{Conn, Launch, Reply, Rng};
+use crate::common::{Conn, Launch, Reply, Rng, tool};
 use crate::generator::{with, words};
 use crate::runner::keys;
 
@@ -134,6 +134,19 @@ pub(super) fn assert_files_are_equal(nodes: &Nodes, rng: &mut Rng) {
     if let Some(difference) = before.difference(&Data::of(server.conn())) {
         panic!("port {} and its {name} differ: {difference}", node.port);
     }
+}
+
+/// Backs the primary up, and restores the backup into a node with another number of shards.
+pub(super) fn assert_backup_is_equal(nodes: &Nodes, rng: &mut Rng) {
+    let directives = format!("{}proto-max-bulk-len 512mb\nshards {}", common_directives(nodes.plan), 1 + rng.below(4));
+    let target = nodes.with_thresholds(Launch::basalt()).config("node.conf", &directives).start();
+    let (folder, primary) = (target.dir().join("backup"), nodes.primary());
+    tool::run(&format!("backup {} 127.0.0.1:{}", folder.display(), primary.port));
+    tool::run(&format!("restore {} 127.0.0.1:{}", folder.display(), target.port));
+    eventually(|| {
+        let difference = Data::of(primary.try_conn().expect("a node")).difference(&Data::of(target.conn()));
+        difference.map_or(Ok(()), |difference| Err(format!("the primary and its backup differ: {difference}")))
+    });
 }
 
 pub(super) fn assert_flush_frees_the_data(nodes: &Nodes, empty_bytes: i64) {

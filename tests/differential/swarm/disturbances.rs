@@ -110,6 +110,11 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
             command_when_loaded(replica, "REPLICAOF NO ONE");
             let writes = "MSET diverged 1 ledger0:1 diverged|DEL ledger0:2 ledger0:3";
             replica.cmd(if matches!(disturbance, FullSync) { "FLUSHALL" } else { one_of(rng, writes) });
+            if rng.chance(2) {
+                // The sync meets a save, and a restart may find a repair in the replica's files.
+                [nodes.primary(), replica].iter().for_each(|node| _ = node.cmd("CONFIG SET rdb-key-save-delay 50"));
+                nodes.primary().cmd("BGSAVE");
+            }
             command_when_loaded(replica, &nodes.replica_of_primary());
         }),
         RestartReplica if topology != Topology::Single => {

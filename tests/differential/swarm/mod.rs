@@ -95,6 +95,9 @@ fn run(nodes: &Nodes) {
         ledgers.iter_mut().for_each(|ledger| ledger.read_all(nodes));
         checks::assert_replicas_are_equal(nodes);
     }
+    if rng.chance(3) {
+        checks::assert_backup_is_equal(nodes, &mut rng);
+    }
     if plan.has_files() {
         checks::assert_files_are_equal(nodes, &mut rng);
     } else {

@@ -1,7 +1,7 @@
 //! A cluster after the loss of a majority, of data, of a whole group, or of the saved routes.
 
 use super::scene::{MOVING, Scene, Stage};
-use crate::common::{Conn, WAIT_TIMEOUT, skip, slot_of, wait_until};
+use crate::common::{Conn, WAIT_TIMEOUT, skip, slot_of, tool, wait_until};
 use crate::support::{Cluster, DURABLE, Group, Member, Route};
 use std::time::Instant;
 use std::{fs, iter, thread};
@@ -164,4 +164,106 @@ fn a_transfer_continues_without_the_saved_routes() {
         }
         assert!(scene.finish());
     }
+}
+
+/// Kills all nodes at each stage of a transfer and after its end. No key that was on disk before may be lost.
+fn assert_saved_keys_survive(directives: &[(&str, &str)], persist: &str) {
+    let mut scene = Scene::start(directives);
+    for stage in Stage::ALL.map(Some).into_iter().chain([None]) {
+        scene.write();
+        for group in 0..2 {
+            let mut conn = scene.cluster.conn(group);
+            conn.ok(&format!("INCR {}", scene.staying_key(group)));
+            wait_until("the keys are on disk", || !conn.cmd(persist).is_error());
+        }
+        scene.begin();
+        match stage {
+            Some(stage) => scene.advance(stage),
+            None => assert!(scene.finish()),
+        }
+        scene.kill_all();
+        scene.cluster[0].network().heal();
+        scene.on_members(&[0, 1], Member::start);
+        if directives != DURABLE {
+            for group in &scene.cluster.groups {
+                (0..3).for_each(|member| group.wait_for_field(member, "group_voters_up", "3"));
+                recover(group);
+            }
+        }
+        scene.finish();
+    }
+}
+
+#[test]
+fn a_crash_at_any_stage_keeps_the_keys_of_the_snapshots() {
+    assert_saved_keys_survive(&[("save", "3600 1")], "SAVE");
+}
+
+#[test]
+fn a_crash_at_any_stage_keeps_the_keys_of_the_append_only_files() {
+    assert_saved_keys_survive(&[("appendonly", "yes")], "WAITAOF 1 0 0");
+    assert_saved_keys_survive(&DURABLE, "PING");
+}
+
+#[test]
+fn a_target_that_cannot_save_takes_no_slots() {
+    let mut scene = Scene::start(&[("save", "3600 1"), ("stop-writes-on-bgsave-error", "no")]);
+    scene.write();
+    let file = scene.primary(1).dir().join("dump.rdb");
+    fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).unwrap();
+    scene.cluster.begin_move(0, 1, MOVING);
+    scene.assert_aborted("cannot be saved");
+    scene.cluster.move_slots(1, 0, scene.cluster.share(1));
+    scene.check();
+}
+
+#[test]
+fn an_emptied_group_is_not_ready_and_returns_by_itself_if_it_may() {
+    let directives = [("group-timeout", "5000"), ("group-replicate-acl", "yes"), ("user", "former on >old")];
+    let cluster = Cluster::prepare(2, &directives).started();
+    cluster.conn(0).ok("ACL DELUSER former");
+    let (sha, mut cluster) = (cluster.conn(0).argv(&["SCRIPT", "LOAD", "return 1"]).text(), cluster.joined());
+    (0..3).for_each(|member| cluster[1][member].kill());
+    for member in 0..3 {
+        cluster[1][member].wipe();
+        cluster[1][member].start();
+    }
+    cluster[1].settle();
+    let check = format!("--healthcheck -p {}", cluster[1][0].port);
+    cluster[1].wait_for_field(0, "cluster_groups_miss_this_group", "1");
+    tool::assert_fails(&check, "has lost its slots");
+    cluster[1].set_on_all("cluster-replace-lost", "yes");
+    cluster.assert_ownership();
+    tool::run(&check);
+    assert_eq!(cluster.conn(1).ok(&format!("EVALSHA {sha} 1 a")).int(), 1);
+    assert_eq!(cluster.conn(1).ok("ACL USERS").items().len(), 1);
+}
+
+#[test]
+fn a_group_that_is_recovered_from_before_cluster_mode_keeps_only_its_own_slots() {
+    let mut cluster = Cluster::prepare(2, &[("group-timeout", "5000"), ("save", "3600 1")]);
+    (0..3).for_each(|member| cluster[0][member].configure("cluster-enabled", "no"));
+    let mut cluster = cluster.started();
+    cluster.conn(0).ok("MSET a old b old");
+    cluster[0].settle();
+    (0..3).for_each(|member| _ = cluster[0][member].stop());
+    let files = ["group.state", "dump.rdb"]
+        .map(|name| cluster[0][0].dir().join(name))
+        .map(|path| (fs::read(&path).unwrap(), path));
+    for member in 0..3 {
+        cluster[0][member].configure("cluster-enabled", "yes");
+        cluster[0][member].start();
+    }
+    let mut cluster = cluster.joined();
+    cluster.conn(1).ok("SET a new");
+    (0..3).for_each(|member| cluster[0][member].kill());
+    (0..3).for_each(|member| cluster[0][member].wipe());
+    files.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
+    cluster[0][0].start();
+    recover(&cluster[0]);
+    (1..3).for_each(|member| cluster[0][member].start());
+    wait_until("the group stops serving", || cluster.conn(0).cmd("GET a").text().starts_with("CLUSTERDOWN"));
+    cluster.ask_until_ok(0, "CLUSTER GROUPS REPLACE");
+    cluster.assert_ownership();
+    assert_eq!(["a", "b"].map(|key| cluster.router().run(&["GET", key]).unwrap().text()), ["new", "old"]);
 }

@@ -86,12 +86,17 @@ impl Scene {
     pub(super) fn reach(&mut self, stage: Stage) {
         println!("a transfer from g{} until {stage:?}", self.source);
         self.write();
+        self.begin();
+        self.write();
+        self.advance(stage);
+    }
+
+    /// Starts a transfer, and stops it at `Stage::Copy`.
+    pub(super) fn begin(&self) {
         self.ok(self.source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
         self.ok(self.target, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
         self.cluster.begin_move(self.source, self.target, MOVING);
         self.wait_for_copy("waiting-to-pause");
-        self.write();
-        self.advance(stage);
     }
 
     /// Takes a transfer from `Stage::Copy` to `stage`.

@@ -158,3 +158,18 @@ fn an_asynchronous_group_continues_with_the_best_data() {
     group.settle();
     assert_eq!(on_primary(&group, "GET key").text(), "1");
 }
+
+#[test]
+fn a_member_on_a_full_disk_starts_when_there_is_room() {
+    let mut group = start(&DURABLE);
+    on_primary(&group, "SET key 1");
+    group[0].kill();
+    let mut server = group[0].launch().through(&["prlimit", "--fsize=0:unlimited"]).spawn();
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert!(server.running());
+    on_primary(&group, "SET key 2");
+    let room = ["--fsize=unlimited".to_owned(), format!("--pid={}", server.pid())];
+    assert!(std::process::Command::new("prlimit").args(room).status().unwrap().success());
+    group.wait_for_field(group.primary(), "group_redundant", "1");
+    wait_until("the member serves", || server.conn().cmd("GET key").text() == "2");
+}

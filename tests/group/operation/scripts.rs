@@ -49,3 +49,26 @@ fn loaded_scripts_are_on_every_later_primary_until_they_are_flushed() {
     make_primary(&group, absent);
     assert_eq!([&small, &large, &later].map(|sha| has(&group[absent], sha)), [false, false, true]);
 }
+
+#[test]
+fn a_script_is_not_reported_as_loaded_without_a_majority() {
+    let mut group = start(&[]);
+    let primary = group.settle();
+    group.others(primary).into_iter().for_each(|member| group[member].kill());
+    group.wait_for_field(primary, "group_state", "no-quorum");
+    assert!(group[primary].conn().argv(&["SCRIPT", "LOAD", "return 1"]).is_error());
+}
+
+#[test]
+fn a_deposed_primary_ends_an_endless_script_and_returns_without_its_writes() {
+    let group = start(&[("group-stall-timeout", "2000"), ("busy-reply-threshold", "100"), ("shards", "2")]);
+    on_primary(&group, "SET key 1");
+    for command in ["'INCR', 'key'", "'FLUSHALL'"] {
+        let old = group.settle();
+        let mut conn = group[old].conn();
+        conn.send(&["EVAL", &format!("redis.call({command}) while true do end"), "0"]).unwrap();
+        group.primary_among(&group.others(old));
+        make_primary(&group, old);
+        assert_eq!(on_primary(&group, "GET key").text(), "1");
+    }
+}

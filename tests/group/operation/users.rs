@@ -1,6 +1,8 @@
 //! `group-replicate-acl`: one set of users on all members, and rotations of their password.
 
-use super::{assert_refused, crash_primary, kill_all, make_primary, on_primary, prepare, start, start_all};
+use super::{
+    assert_refused, crash_primary, kill_all, make_primary, on_primary, prepare, start, start_all, wait_for_problem,
+};
 use crate::common::{Conn, wait_until};
 use crate::support::{DURABLE, Group, Member};
 use std::fs;
@@ -57,6 +59,36 @@ fn changes_reach_all_members_and_survive_crashes_and_damage() {
     group.others(primary).into_iter().for_each(|member| group[member].start());
     make_primary(&group, replica);
     assert_eq!(on_primary(&group, "ACL LIST"), list);
+}
+
+#[test]
+fn a_member_with_older_users_elects_no_primary_that_lacks_a_deletion() {
+    let mut group = start(&[SHARES, DURABLE[0], DURABLE[1]]);
+    for is_missing in [false, true] {
+        make_primary(&group, 0);
+        on_primary(&group, "ACL SETUSER leaver on >pw");
+        let files = [1, 2].map(|member| group[member].dir().join("group.users"));
+        let has_user = |file| fs::read_to_string(file).is_ok_and(|text| text.contains("leaver"));
+        wait_until("the user is saved", || files.iter().all(has_user));
+        let older = fs::read(&files[0]).unwrap();
+        group[2].kill();
+        on_primary(&group, "ACL DELUSER leaver");
+        (0..2).for_each(|member| group[member].kill());
+        if is_missing { fs::remove_file(&files[0]) } else { fs::write(&files[0], older) }.unwrap();
+        group[2].start();
+        for _ in 0..2 {
+            group[1].start();
+            wait_for_problem(&group[1], "may have lost writes");
+            group[1].stop();
+        }
+        [1, 0].into_iter().for_each(|member| group[member].start());
+        assert!(!accepts(&group[group.settle()], "leaver pw"));
+    }
+    // The manual's way back to the configured users.
+    on_primary(&group, "ACL SETUSER other on >pw");
+    kill_all(&mut group);
+    (0..3).for_each(|member| fs::remove_file(group[member].dir().join("group.users")).unwrap());
+    assert_eq!(accepting(&group.started(), "other pw"), 0);
 }
 
 /// A member of an earlier release would disable a user with such a rule.
@@ -122,7 +154,10 @@ fn a_member_that_has_missed_a_rotation_returns_with_or_without_its_files() {
 
         let other = &group[group.others(absent)[0]];
         let mut link = Conn::open(other.port);
-        link.ok("aUtH old");
+        assert!(link.cmd("AUTH old").is_error());
+        ["REPLCONF group-login", "AUTH old", "REPLCONF capa eof", "aUtH old"]
+            .iter()
+            .for_each(|line| drop(link.ok(line)));
         assert!(link.cmd("GET key").text().starts_with("NOAUTH"));
         group[absent].set("masterauth", "new");
         wait_until("the old login has ended", || Conn::open(other.port).cmd("aUtH old").is_error());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::network::{Network, Payload};
 use super::node::Node;
 use super::oracle::Oracle;
+use super::users::{Users, configured};
 use super::{KEYS, Place, address, name, places, slot_of};
 use crate::group::simulator::{Dice, Member, Persistence, TICK_MS, World};
 use crate::group::{Assignment, Rule, TransferStage};
@@ -21,6 +22,7 @@ pub(super) struct Env {
     pub network: Network,
     pub max_delay_ms: u64,
     pub oracle: Oracle,
+    pub users: Users,
     /// The text of each node's `group.routes`.
     pub routes: BTreeMap<Place, String>,
     /// The chance that a primary gets a command in a tick, and whether that may be a flush.
@@ -52,8 +54,19 @@ impl Cluster {
         let worlds = (0..groups).map(|group| World::for_cluster(dice.next(), &name(group), persistence, omitted));
         let worlds = worlds.collect();
         let (network, oracle, routes) = (Network::default(), Oracle::new(), BTreeMap::new());
+        let users = Users { documents: vec![configured(); groups], ..Users::default() };
         let mut cluster = Cluster {
-            env: Env { now_ms: 0, dice, network, max_delay_ms: 5, oracle, routes, write_percent: 20, flushes: false },
+            env: Env {
+                now_ms: 0,
+                dice,
+                network,
+                max_delay_ms: 5,
+                oracle,
+                users,
+                routes,
+                write_percent: 20,
+                flushes: false,
+            },
             worlds,
             nodes: BTreeMap::new(),
             records: vec![Arc::default(); groups],
@@ -110,9 +123,25 @@ impl Cluster {
             ));
             let before = self.stage(group);
             self.records[group] = own;
+            self.check_claim(group);
             if before == Some(TransferStage::Exporting) {
                 self.count(if self.stage(group) == Some(TransferStage::Given) { "transfers" } else { "aborts" });
             }
+        }
+    }
+
+    /// Checks that a group's new record takes no slot that an intact group has not given.
+    fn check_claim(&mut self, group: usize) {
+        let new = &self.records[group];
+        let is_robbed = |other: &usize| {
+            let Assignment { slots, version, transfer, is_unverified, .. } = &*self.records[*other];
+            let given = transfer.iter().find(|it| it.stage == TransferStage::Given).map(|it| it.slots.clone());
+            let taken = slots.without(&given.unwrap_or_default()).intersection(&new.slots);
+            !is_unverified && *version < new.version && !taken.is_empty()
+        };
+        let victim = self.active().filter(|_| !new.is_unverified).find(is_robbed);
+        if let Some(victim) = victim {
+            self.env.oracle.violation.get_or_insert(format!("two owners: g{group} has taken slots of g{victim}"));
         }
     }
 
@@ -157,6 +186,7 @@ impl Cluster {
             cluster.active().all(|group| cluster.stage(group).is_none() && !cluster.records[group].is_unverified)
                 && (0..KEYS).all(|key| cluster.server(key).is_some())
                 && cluster.has_converged()
+                && cluster.has_one_set_of_users()
         });
         // A forced recovery can combine a record with older data.
         if !self.events.contains_key("recoveries") {

@@ -1,9 +1,10 @@
 //! Random histories. In three of four no group loses a majority's data, so every key must survive. The fourth also
-//! recovers groups from backups, which may lose only the keys that they own.
+//! recovers groups from backups, forgets them or replaces them, which may lose only the keys that they own.
 
 use super::cluster::Cluster;
-use super::operator::{join, move_to};
-use super::{MEMBERS, Place, keys_in, places, slots_of};
+use super::operator::{forget, join, move_to};
+use super::users::USERS;
+use super::{KEYS, MEMBERS, Place, keys_in, places, slots_of};
 use crate::cluster::groups::Operation;
 use crate::group::simulator::{Persistence, World};
 use crate::slots::Ranges;
@@ -30,22 +31,55 @@ pub(super) fn run_history(seed: u64) -> Cluster {
                 cluster.mend();
                 cluster.recover_from(group, &backups[group]);
             }
+            5..8 if seed % 4 == 3 && group > 0 => {
+                cluster.give_up(group);
+                // A recovery from before FORGET needs the operator again.
+                backups = cluster.groups().map(|group| cluster.back_up(group)).collect();
+            }
             0..25 if cluster.worlds[group].is_settled() => backups[group] = cluster.back_up(group),
             0..40 => cluster.mend(),
             _ => cluster.inject_fault(),
         }
     }
-    cluster.mend();
-    cluster.wait_for("the groups recover", |cluster| {
-        cluster.worlds.iter_mut().for_each(World::mend);
-        cluster.worlds.iter().all(World::is_settled)
-    });
-    cluster.rejoin();
-    cluster.settle();
+    cluster.end_faults();
+    (0..cluster.env.users.revoked.len()).for_each(|_| cluster.count("revocations"));
     cluster
 }
 
 impl Cluster {
+    fn end_faults(&mut self) {
+        self.mend();
+        self.wait_for("the groups recover", |cluster| {
+            cluster.worlds.iter_mut().for_each(World::mend);
+            cluster.worlds.iter().all(World::is_settled)
+        });
+        self.rejoin();
+        self.settle();
+    }
+
+    /// Loses a group at some step of a transfer. Then replaces it, or sends FORGET to all other groups at once.
+    fn give_up(&mut self, group: usize) {
+        self.end_faults();
+        let key = self.env.dice.below(KEYS);
+        let (source, pause_ms) = (self.owner(key).expect("an owner"), self.env.dice.between(5, 600));
+        _ = self.submit(source, move_to(if source == group { 0 } else { group }, slots_of(key)));
+        self.run_for(pause_ms);
+        if self.env.dice.percent(50) {
+            self.replace(group);
+        } else {
+            self.count("forgettings");
+            let id = self.nodes[&(group, 0)].machine.group_id();
+            self.lose(group);
+            self.wait_for("the group is forgotten", |cluster| {
+                cluster.groups().for_each(|other| _ = cluster.submit(other, forget(group)));
+                cluster.records.iter().any(|record| record.forgotten.contains(&id))
+            });
+            self.restart_empty(group);
+        }
+        self.end_faults();
+        self.run_for(1000);
+    }
+
     pub(super) fn mend(&mut self) {
         self.note("mend");
         self.env.network.cuts.clear();
@@ -91,6 +125,10 @@ impl Cluster {
             80..84 => Operation::Cancel,
             84..90 if group > 0 => Operation::Leave,
             90..110 if group != other && self.records[group].slots.is_empty() => join((other, dice.below(MEMBERS))),
+            110..120 => {
+                let (user, deletes) = (dice.below(USERS), dice.percent(30));
+                return self.change_user(group, user, deletes);
+            }
             _ => return,
         };
         if self.submit(group, operation.clone()).is_ok() && operation == Operation::Leave {

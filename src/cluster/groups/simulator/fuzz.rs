@@ -22,7 +22,7 @@ fn samples() -> Vec<Vec<String>> {
     for line in cluster.env.network.tapped.iter().flatten() {
         kinds.entry(line.split(' ').nth(2)).or_default().push(line.clone());
     }
-    assert_eq!(kinds.len(), 6);
+    assert_eq!(kinds.len(), 8);
     kinds.into_values().collect()
 }
 
@@ -30,7 +30,10 @@ fn samples() -> Vec<Vec<String>> {
 fn a_message_survives_its_encoding_but_not_the_loss_of_a_word() {
     for line in samples().concat() {
         assert_eq!(Message::decode(&line).expect("a message").encode(), line);
-        assert!(line.trim_end().match_indices(' ').all(|(end, _)| Message::decode(&line[..end]).is_none()), "{line}");
+        let cuts = line.trim_end().match_indices(' ').filter_map(|(end, _)| Message::decode(&line[..end]));
+        // The heartbeat of an earlier release ends before the inventory.
+        let earlier: Vec<bool> = cuts.map(|message| message.encode().ends_with(" earlier 0 \n")).collect();
+        assert_eq!(earlier, vec![true; usize::from(line.contains(" heartbeat "))], "{line}");
     }
 }
 
@@ -47,6 +50,7 @@ fn no_message_makes_a_node_panic() {
             let mut member = cluster.worlds[place.0].member(place.1).expect("a running host");
             let machine = &mut cluster.nodes.get_mut(&place).expect("a running node").machine;
             machine.on_message(message);
+            machine.offer_documents(&Default::default(), b"scripts");
             machine.step(member.group(), machine.now_ms + dice.pick(&[0, 5, 300]));
             machine.status();
             machine.topology(&config, &machine.node_table(&config, &[]));

@@ -1,4 +1,4 @@
-//! Directed histories of GROUP RECOVER FORCE and CLUSTER GROUPS FORGET.
+//! Directed histories of GROUP RECOVER FORCE, and of CLUSTER GROUPS FORGET and REPLACE.
 
 use super::cluster::Cluster;
 use super::operator::{forget, forget_without, join, move_to};
@@ -45,7 +45,8 @@ fn two_recovered_groups_do_not_both_take_an_unclaimed_slot() {
 fn a_recovered_group_without_routes_waits_for_the_others() {
     let mut cluster = Cluster::of_three(1, None);
     cluster.isolate(2);
-    cluster.recover_from(2, &(cluster.back_up(2).0, String::new()));
+    let (files, _, users) = cluster.back_up(2);
+    cluster.recover_from(2, &(files, String::new(), users));
     cluster.run_for(A_WHILE_MS);
     cluster.check("it waits", cluster.records[2].is_unverified);
     cluster.mend();
@@ -90,6 +91,26 @@ fn a_group_is_forgotten_at_any_stage() {
         cluster.carry_out(partner, forget(lost));
         assert_eq!(cluster.server(KEY), Some(partner));
     }
+}
+
+#[test]
+fn a_group_is_replaced_at_any_stage() {
+    for (stages, lost) in STAGES.into_iter().flat_map(|stages| [(stages, SOURCE), (stages, TARGET)]) {
+        let mut cluster = Cluster::of_three(1, None);
+        cluster.move_until(stages);
+        cluster.replace(lost);
+        cluster.settle();
+        assert_eq!([0, 1, 2].map(|key| cluster.server(key)), [0, 1, 2].map(Some));
+    }
+}
+
+#[test]
+fn two_replaced_groups_each_get_their_own_slots() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.lose(2);
+    [1, 2].into_iter().for_each(|group| cluster.replace(group));
+    cluster.settle();
+    assert_eq!([1, 2].map(|key| cluster.server(key)), [1, 2].map(Some));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! the [`copy`] and the [`network`] between groups.
 //!
 //! A history has random [`faults`] and requests while clients write, delete and flush, and the [`oracle`] judges every
-//! read. Then all transfers must end. [`transfers`], [`losses`] and [`limits`] have directed histories.
+//! read. Then all transfers must end. [`transfers`], [`losses`], [`users`] and [`limits`] have directed histories.
 //!
 //! `BASALT_TRANSFER_HISTORIES` (default 8) sets the number of histories. `BASALT_TEST_SEED` repeats one, or with
 //! `BASALT_TRANSFER_HISTORIES` is the first.
@@ -21,6 +21,7 @@ mod oracle;
 mod scale;
 mod shards;
 mod transfers;
+mod users;
 
 use crate::group::simulator::number_from_environment;
 use crate::slots::{Ranges, SLOTS};
@@ -74,5 +75,7 @@ fn random_histories_keep_every_key_and_end_every_transfer() {
     }
     println!("{count} histories: {events:?}");
     assert!(failures.is_empty(), "repeat with BASALT_TEST_SEED set to one of {failures:?}");
-    assert!(count < 8 || ["transfers", "aborts", "failovers"].iter().all(|kind| events.contains_key(kind)));
+    assert!(
+        count < 8 || ["transfers", "aborts", "failovers", "revocations"].iter().all(|kind| events.contains_key(kind))
+    );
 }

@@ -38,6 +38,7 @@ pub(super) struct Node {
     /// The ticket of the last chore, the offset of its barrier, and the slots that had keys there.
     barrier: (u64, u64, Ranges),
     pub outcome: Option<Result<(), String>>,
+    pub users: super::users::Driver,
 }
 
 impl Node {
@@ -55,6 +56,7 @@ impl Node {
             job: None,
             barrier: Default::default(),
             outcome: None,
+            users: Default::default(),
         }
     }
 
@@ -96,6 +98,7 @@ impl Node {
 
     fn step(&mut self, env: &mut Env, member: &mut Member<'_>) {
         let now_ms = member.clock_ms();
+        self.share_users(env, self.place.0, member.stream().is_some_and(|stream| stream.may_answer));
         if self.machine.step(member.group(), now_ms) {
             member.step_soon();
         }
@@ -144,7 +147,7 @@ impl Node {
     }
 
     /// Models `shard/cluster/route.rs`.
-    fn served_keys(&self) -> Vec<usize> {
+    pub(super) fn served_keys(&self) -> Vec<usize> {
         let Routing { owners, primary, is_group_down, closed, .. } = &self.routing;
         let own = owners.get(&self.machine.group_id()).filter(|_| !is_group_down && *primary == self.machine.address);
         own.into_iter().flat_map(keys_in).filter(|key| !closed.contains(slot_of(*key))).collect()

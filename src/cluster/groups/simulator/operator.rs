@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use super::cluster::Cluster;
 use super::node::Command;
+use super::users::configured;
 use super::{KEYS, MEMBERS, Place, address, name, places, slots_of};
 use crate::cluster::groups::Operation;
-use crate::group::simulator::{Backup, Persistence};
+use crate::group::simulator::{Backup, Persistence, World};
 use crate::group::{Assignment, Rule};
 use crate::slots::Ranges;
+
+/// A member's disk, routes and users.
+type Files = (Backup, String, Vec<u8>);
 
 pub(super) fn join(contact: Place) -> Operation {
     Operation::Join { contact: address(contact), keeps_keys: false }
@@ -106,18 +110,39 @@ impl Cluster {
         lost.into_iter().for_each(|key| self.env.oracle.give_up(key));
         (0..MEMBERS).for_each(|host| self.worlds[group].kill(host));
         self.records[group] = Arc::new(Assignment::default());
+        // A deletion is lost with the last group that has it.
+        let survives = |user: &usize| self.active().any(|other| !self.env.users.has(other, *user));
+        self.env.users.revoked = self.env.users.revoked.iter().copied().filter(survives).collect();
+    }
+
+    /// Starts all members of a lost group without their files.
+    pub(super) fn restart_empty(&mut self, group: usize) {
+        self.worlds[group] = World::for_cluster(self.env.dice.next(), &name(group), Persistence::Always, None);
+        self.env.routes.retain(|place, _| place.0 != group);
+        self.env.users.documents[group] = configured();
+        self.wait_for("the new group forms", |cluster| cluster.worlds[group].is_settled());
+    }
+
+    #[track_caller]
+    pub(super) fn replace(&mut self, group: usize) {
+        self.count("replacements");
+        self.lose(group);
+        self.restart_empty(group);
+        let reply = self.ask(group, Operation::Replace);
+        self.check(&format!("OK, not {reply:?}"), reply.is_ok());
     }
 
     /// Returns the files of the group's first member.
-    pub(super) fn back_up(&self, group: usize) -> (Backup, String) {
-        (self.worlds[group].back_up(0), self.env.routes[&(group, 0)].clone())
+    pub(super) fn back_up(&self, group: usize) -> Files {
+        (self.worlds[group].back_up(0), self.env.routes[&(group, 0)].clone(), self.env.users.documents[group].clone())
     }
 
     /// Replaces all files of the group with a backup, and sends GROUP RECOVER FORCE.
     #[track_caller]
-    pub(super) fn recover_from(&mut self, group: usize, (files, routes): &(Backup, String)) {
+    pub(super) fn recover_from(&mut self, group: usize, (files, routes, users): &Files) {
         self.count("recoveries");
         self.lose(group);
+        self.env.users.documents[group].clone_from(users);
         for place in places(group) {
             self.worlds[group].wipe(place.1, true);
             self.env.routes.insert(place, if place.1 == 0 { routes.clone() } else { String::new() });

@@ -5,6 +5,7 @@ mod libraries;
 mod logins;
 mod pubsub;
 mod refusals;
+mod users;
 mod views;
 
 use crate::common::conn::{encode, wait_readable};

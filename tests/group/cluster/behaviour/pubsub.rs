@@ -104,3 +104,18 @@ fn publishers_wait_for_their_own_group_and_not_for_a_stuck_node() {
         late.try_read().unwrap().is_some()
     });
 }
+
+#[test]
+fn a_removed_group_invalidates_missing_keys_and_sends_its_subscribers_away() {
+    let cluster = start(&[("shards", "2")]);
+    let nodes = [primary(&cluster[1]), replica(&cluster[1])];
+    let (caches, subscribers) =
+        (subscribe(&nodes, "HELLO 3; READONLY; CLIENT TRACKING ON; GET a"), subscribe(&nodes, "SUBSCRIBE b"));
+    cluster.move_slots(1, 0, cluster.share(1));
+    for mut cache in caches {
+        assert_eq!(cache.read().unwrap().items()[1].items()[0].text(), "a");
+    }
+    cluster.ask_until_ok(1, "CLUSTER GROUPS LEAVE");
+    assert!(subscribers.into_iter().all(|mut conn| conn.closed()));
+    assert!(nodes[0].conn().cmd("PSUBSCRIBE *").text().starts_with("CLUSTERDOWN"));
+}
