@@ -39,6 +39,8 @@ use std::time::{Duration, Instant};
 use tracing::error;
 
 pub use self::persistence::MAX_SYNCS_BEFORE_SAVE;
+pub use self::replication::primary::repair::MAX_NAMES_BESIDE_SAVE;
+pub use self::replication::replica::repair::MAX_PATCH_BYTES;
 use crate::base::transit::Headroom;
 use crate::base::{clock, memory};
 use crate::commands::lookup::Commands;

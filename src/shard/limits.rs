@@ -362,3 +362,9 @@ pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);
 
 /// The default timeout of GROUP VERIFY. It covers a running save and the digest of many gigabytes under load.
 pub const VERIFY_TIMEOUT_MS: u64 = 600_000;
+
+/// The most bytes of records that one shard copies for a repair during a save. They are sent all at once.
+pub const MAX_COPIED_BYTES: usize = 64 << 20;
+
+/// The most bytes of values that one step of a repair writes as commands. That takes about a tenth of a second.
+pub const MAX_LOGGED_BYTES_PER_STEP: usize = 64 << 20;

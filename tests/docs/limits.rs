@@ -5,7 +5,7 @@ use std::fmt::Display;
 use basalt::acl::limits as acl;
 use basalt::config::table;
 use basalt::control::replication::replica::{apply, inbound, load};
-use basalt::control::{MAX_SYNCS_BEFORE_SAVE, group};
+use basalt::control::{MAX_NAMES_BESIDE_SAVE, MAX_PATCH_BYTES, MAX_SYNCS_BEFORE_SAVE, group};
 use basalt::journal::log;
 use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UNDO_BYTES};
 use basalt::observe::hotkeys;
@@ -250,6 +250,23 @@ fn replication_and_persistence() -> Table {
             "The replica needs a full synchronisation.",
         )
         .row(
+            "a repair during a save",
+            format!(
+                "{MAX_NAMES_BESIDE_SAVE} keys, and {} per shard within the headroom",
+                bytes(shard::MAX_COPIED_BYTES)
+            ),
+            "It takes its turn like a full synchronisation.",
+        )
+        .row(
+            "a repair in the append-only file",
+            format!(
+                "{} or half of the headroom, and {} per step",
+                bytes(MAX_PATCH_BYTES),
+                bytes(shard::MAX_LOGGED_BYTES_PER_STEP)
+            ),
+            "The file is complete only after its rewrite.",
+        )
+        .row(
             "[a repair](replication.md#repair)",
             format!(
                 "{} of key names, {} per name, a million arguments per command, values of half the replica's \
@@ -452,8 +469,8 @@ fn groups() -> Table {
         )
         .row(
             "time that `SCRIPT LOAD` or `SCRIPT FLUSH` waits for a majority",
-            format!("{} s", group::STRAGGLER_WAIT_MS / 1000),
-            "The command succeeds. A failover can undo it until a majority has it.",
+            format!("{} s", group::MAJORITY_WAIT_MS / 1000),
+            "The command fails. The change may still take effect.",
         )
         .row("a message between members", bytes(group::MAX_BUFFER_BYTES), "The link is closed.")
         .row(
@@ -509,6 +526,16 @@ fn group_cluster() -> Table {
             "time that a change waits for new addresses in `group.routes`",
             format!("{} s", cluster::SAVE_WAIT_MS / 1000),
             "It continues, and the log warns.",
+        )
+        .row(
+            "time that a change of users waits for the other groups",
+            format!("{} s", group::MAJORITY_WAIT_MS / 1000),
+            "An error. The change reaches them later.",
+        )
+        .row(
+            "deleted users that the cluster remembers",
+            group::MAX_DELETED_USERS,
+            "A group that has missed more deletions can bring the oldest back.",
         )
         .row(
             "time of `CLUSTER GROUPS`",

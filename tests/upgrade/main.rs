@@ -9,6 +9,7 @@
 //! | `v3` | 3, only the files that differ from 2 | the one that added the folder |
 //! | `v4` | 4, only the framed link, with a string in pieces | the one that added the folder |
 //! | `v5` | 5, only `group.state` and `group.routes` in a cluster of groups | the one that added the folder |
+//! | `v6` | 6, only the users' version and stamps, and a repair in the append-only file | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.

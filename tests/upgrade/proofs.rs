@@ -1,7 +1,8 @@
 //! Format version 3: the checksums in the append-only file, `group.bounds`, the serial number in `group.state`, and
-//! the files of a group's users and scripts.
+//! the files of a group's users and scripts. Version 6 adds to those files.
 
 use std::fs;
+use std::path::Path;
 
 use crate::common::{Launch, Server, free_port, wait_until};
 use crate::group::with_addresses;
@@ -41,7 +42,27 @@ fn a_killed_group_resumes_and_its_recorded_proofs_expose_damage() {
 
 #[test]
 fn a_member_starts_with_its_recorded_users_logins_and_scripts() {
-    let (from, ports) = (sample("v3", "catalog"), [free_port(), free_port(), free_port()]);
+    assert_catalog_opens(&sample("v3", "catalog"), "no");
+    assert_catalog_opens(&sample("v6", "stamps"), "yes");
+}
+
+#[test]
+fn a_recorded_repair_is_loaded_by_basalt_and_redis() {
+    for launch in [Launch::basalt(), Launch::redis()] {
+        let folder = launch.dir().join("appendonlydir");
+        fs::create_dir(&folder).unwrap();
+        for entry in fs::read_dir(sample("v6", "patch")).unwrap().map(Result::unwrap) {
+            fs::copy(entry.path(), folder.join(entry.file_name())).unwrap();
+        }
+        let server = launch.args(&["--appendonly", "yes"]).start();
+        wait_until("the data is loaded", || !server.conn().cmd("DBSIZE").is_error());
+        assert_eq!(["GET kept", "GET changed"].map(|line| server.conn().ok(line).text()), ["2", "new"]);
+        assert_eq!(server.conn().ok("DBSIZE").int(), 2);
+    }
+}
+
+fn assert_catalog_opens(from: &Path, cluster_enabled: &str) {
+    let ports = [free_port(), free_port(), free_port()];
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let launch = Launch::basalt().port(ports[0]).args(&["--group-replicate-acl", "yes", "--group-sentinel-port", "0"]);
     let state = with_addresses(&fs::read_to_string(from.join("group.state")).unwrap(), &addresses);
@@ -49,7 +70,7 @@ fn a_member_starts_with_its_recorded_users_logins_and_scripts() {
     for name in ["group.users", "group.logins", "group.scripts"] {
         fs::copy(from.join(name), launch.dir().join(name)).unwrap();
     }
-    let member = launch.args(&["--group", "cache"]).args(&addresses).start();
+    let member = launch.args(&["--cluster-enabled", cluster_enabled, "--group", "cache"]).args(&addresses).start();
     let mut conn = member.conn();
     conn.ok("aUtH link");
     conn.ok("AUTH shop secret");

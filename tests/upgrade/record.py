@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, frames, config, cluster, sentinels, group, proofs, catalog, transfer and modules. The default is
-all of them. Run it with the first build of a new format version. The folders of earlier versions never change.
+The parts are data, frames, config, cluster, sentinels, group, proofs, catalog, stamps, patch, transfer and modules.
+The default is all of them. Run it with the first build of a new format version.
+The folders of earlier versions never change.
 """
 
 import json
@@ -317,20 +318,37 @@ def record_proofs(stack: ExitStack, out: Path) -> None:
             shutil.copy(member.folder / name, out / f"member-{number}")
 
 
-def record_catalog(stack: ExitStack, out: Path) -> None:
+def record_catalog(stack: ExitStack, out: Path, in_cluster: bool = False) -> None:
     """Records one member's replicated users, logins and scripts."""
     addresses = " ".join(f"127.0.0.1:{FIRST_PORT + number}" for number in range(3))
     config = f"group cache {addresses}\ngroup-sentinel-port 0\ngroup-replicate-acl yes\nmasterauth link"
+    config += "\ncluster-enabled yes" if in_cluster else ""
     members = [Node(stack, number, config) for number in range(3)]
     for member in members:
         member.wait_for("INFO group", "group_redundant:1")
     primary = next(member for member in members if "group_role:primary" in str(member.call("INFO", "group")))
+    if in_cluster:
+        primary.run("CLUSTER GROUPS CREATE\nACL DELUSER former")
     primary.call("SCRIPT", "LOAD", "return 1")
     primary.run("ACL SETUSER shop on >secret +@all")
     time.sleep(2)
-    (out / "catalog").mkdir()
+    folder = out / ("stamps" if in_cluster else "catalog")
+    folder.mkdir()
     for name in ("state", "users", "logins", "scripts"):
-        shutil.copy(members[0].folder / f"group.{name}", out / "catalog")
+        shutil.copy(members[0].folder / f"group.{name}", folder)
+
+
+def record_patch(stack: ExitStack, out: Path) -> None:
+    """Records an append-only file with a repair, before the next rewrite has ended."""
+    old, new = (Node(stack, number, "appendonly yes\nrepl-diskless-sync-delay 0") for number in range(2))
+    old.run("MSET kept 1 changed old")
+    new.run(f"REPLICAOF 127.0.0.1 {old.port}")
+    new.wait_for("INFO replication", "master_link_status:up")
+    new.run("REPLICAOF NO ONE\nSET changed new")
+    old.run(f"SET discarded 1\nCONFIG SET rdb-key-save-delay 100000000\nREPLICAOF 127.0.0.1 {new.port}")
+    old.wait_for("INFO replication", "master_link_status:up")
+    new.run("INCR kept\nWAITAOF 0 1 0")
+    shutil.copytree(old.folder / "appendonlydir", out / "patch", ignore=shutil.ignore_patterns("temp-*"))
 
 
 def record_transfer(stack: ExitStack, out: Path) -> None:
@@ -392,6 +410,8 @@ def main() -> None:
         "group": record_group,
         "proofs": record_proofs,
         "catalog": record_catalog,
+        "stamps": lambda stack, out: record_catalog(stack, out, in_cluster=True),
+        "patch": record_patch,
         "transfer": record_transfer,
         "modules": record_modules,
     }

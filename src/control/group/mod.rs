@@ -53,7 +53,7 @@ use state_file::StateFile;
 pub(crate) use state_file::await_room;
 
 pub use super::replication::primary::majority::{MAX_SYNC_BLOCK_MS, MIN_WINDOW_BYTES};
-pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};
+pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DELETED_USERS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};
 pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
 pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
 pub use data_files::MAX_KEPT_COPIES;

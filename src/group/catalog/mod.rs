@@ -31,6 +31,7 @@ pub use document::MAX_DOCUMENT_BYTES;
 pub(crate) use document::{Document, Topic, Version};
 pub(crate) use note::{Hex, Note};
 pub(crate) use roster::{Roster, SavedUsers};
+pub use user_list::MAX_DELETED_USERS;
 pub(crate) use user_list::{UserList, UserName};
 
 use super::peers::MAX_PEERS;

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::group::wire::MAX_NUMBER;
 
 /// The most deleted users that keep their stamp. A group that has missed more deletions can bring the oldest back.
-const MAX_DELETED_USERS: usize = 10_000;
+pub const MAX_DELETED_USERS: usize = 10_000;
 
 pub(crate) type UserName = Vec<u8>;
 

@@ -161,6 +161,8 @@ impl History {
     }
 
     fn add_together(&mut self) {
+        // The writer has synced the rest of the stream before.
+        self.sync();
         let records = [record(self.made), record(self.made + 1)];
         (self.half, self.made) = (Some(self.made + 1), self.made + 2);
         match self.files().add_together(&[&[HEAD, &records[0]], &[HEAD, &records[1]], &[HEAD]]) {

@@ -16,13 +16,11 @@ use crate::keyspace::CopiedKeys;
 use crate::rdb::frame::FrameEncoder;
 use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
+use crate::shard::limits::MAX_COPIED_BYTES;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 use crate::snapshot::Chunk;
 use crate::snapshot::bound::max_kept_bytes;
-
-/// The most bytes of records from one shard. They are sent without waiting for the replica.
-const MAX_COPIED_BYTES: usize = 64 << 20;
 
 /// Starts sending the keys with these names as snapshot `id`. The caller holds all locks.
 pub(crate) async fn copy_for_repair(core: &Rc<Core<Shard>>, id: u64, names: Arc<[Bytes]>) {

@@ -38,6 +38,8 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_LOGGED_BYTES_PER_STEP", 1000),
     ("MAX_LOTS", 1),
     ("MAX_LOT_BYTES", 500),
+    ("MAX_NAMES_BESIDE_SAVE", 20),
+    ("MAX_PATCH_BYTES", 5000),
     ("MAX_PENDING_REPLIES", 4),
     ("MAX_PIECE_BYTES", 500),
     ("MAX_REUSED_BYTES", 16),

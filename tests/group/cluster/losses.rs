@@ -186,7 +186,9 @@ fn assert_saved_keys_survive(directives: &[(&str, &str)], persist: &str) {
         scene.on_members(&[0, 1], Member::start);
         if directives != DURABLE {
             for group in &scene.cluster.groups {
-                (0..3).for_each(|member| group.wait_for_field(member, "group_voters_up", "3"));
+                let sees_all =
+                    |member: usize| group[member].info().text("group_problem").matches("has restarted").count() == 3;
+                wait_until("the members can compare their data", || (0..3).all(sees_all));
                 recover(group);
             }
         }

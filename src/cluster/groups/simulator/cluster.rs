@@ -1,6 +1,6 @@
 //! The groups, the time, and the state in which a history must end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -43,6 +43,8 @@ pub(super) struct Cluster {
     /// The latest assignment and epoch that any member of each group has learned.
     pub records: Vec<Arc<Assignment>>,
     epochs: Vec<u64>,
+    /// The groups whose record comes from a backup, and does not say so yet.
+    pub restored: BTreeSet<usize>,
     pub events: BTreeMap<&'static str, u64>,
     trace: String,
 }
@@ -71,6 +73,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             records: vec![Arc::default(); groups],
             epochs: vec![1; groups],
+            restored: BTreeSet::new(),
             events: BTreeMap::new(),
             trace: format!("seed {seed}\n"),
         };
@@ -133,13 +136,14 @@ impl Cluster {
     /// Checks that a group's new record takes no slot that an intact group has not given.
     fn check_claim(&mut self, group: usize) {
         let new = &self.records[group];
+        self.restored.retain(|it| *it != group || !new.is_unverified);
         let is_robbed = |other: &usize| {
             let Assignment { slots, version, transfer, is_unverified, .. } = &*self.records[*other];
             let given = transfer.iter().find(|it| it.stage == TransferStage::Given).map(|it| it.slots.clone());
             let taken = slots.without(&given.unwrap_or_default()).intersection(&new.slots);
             !is_unverified && *version < new.version && !taken.is_empty()
         };
-        let victim = self.active().filter(|_| !new.is_unverified).find(is_robbed);
+        let victim = self.active().filter(|it| !new.is_unverified && !self.restored.contains(it)).find(is_robbed);
         if let Some(victim) = victim {
             self.env.oracle.violation.get_or_insert(format!("two owners: g{group} has taken slots of g{victim}"));
         }

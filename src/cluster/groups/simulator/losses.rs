@@ -100,7 +100,7 @@ fn a_group_is_replaced_at_any_stage() {
         cluster.move_until(stages);
         cluster.replace(lost);
         cluster.settle();
-        assert_eq!([0, 1, 2].map(|key| cluster.server(key)), [0, 1, 2].map(Some));
+        assert_eq!([3, 1, 2].map(|key| cluster.server(key)), [0, 1, 2].map(Some));
     }
 }
 

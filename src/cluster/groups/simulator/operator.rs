@@ -142,6 +142,7 @@ impl Cluster {
     pub(super) fn recover_from(&mut self, group: usize, (files, routes, users): &Files) {
         self.count("recoveries");
         self.lose(group);
+        self.restored.insert(group);
         self.env.users.documents[group].clone_from(users);
         for place in places(group) {
             self.worlds[group].wipe(place.1, true);

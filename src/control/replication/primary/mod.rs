@@ -28,7 +28,7 @@ pub(crate) mod majority;
 mod members;
 mod output_limit;
 mod pacing;
-mod repair;
+pub(in crate::control) mod repair;
 mod saving;
 mod screen;
 mod spool;

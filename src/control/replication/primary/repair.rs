@@ -20,6 +20,7 @@ use tracing::info;
 
 use super::link::{Link, Phase};
 use super::{Action, Primary, Reason};
+use crate::base::swarm::threshold;
 use crate::cluster::migration::is_note;
 use crate::commands::lookup::Commands;
 use crate::journal::history::Refusal;
@@ -32,7 +33,7 @@ use crate::snapshot::assembly::Snapshot;
 /// The blocks of names that one step adds to the snapshot.
 const BLOCKS_PER_STEP: usize = 64;
 /// The most names of a repair during a save. One shard copies their keys in about a tenth of a second.
-const MAX_NAMES_BESIDE_SAVE: usize = 250_000;
+pub const MAX_NAMES_BESIDE_SAVE: usize = 250_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -71,7 +72,9 @@ impl Repair {
 
     /// Whether the snapshot may start, and has so few keys that clients can wait while they are copied.
     pub(super) fn is_ready_and_small(&self, stream: &Stream) -> bool {
-        self.is_ready() && self.keys.names.len() <= MAX_NAMES_BESIDE_SAVE && self.keys.offset() == stream.offset()
+        self.is_ready()
+            && self.keys.names.len() <= threshold!(MAX_NAMES_BESIDE_SAVE)
+            && self.keys.offset() == stream.offset()
     }
 
     /// Returns the offset from which the scan needs the stream.

@@ -31,7 +31,7 @@ pub mod load;
 pub(crate) mod payload;
 pub(crate) mod position_state;
 mod progress;
-mod repair;
+pub(in crate::control) mod repair;
 mod slot_moves;
 pub(crate) mod stream;
 mod sync;

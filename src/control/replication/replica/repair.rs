@@ -15,6 +15,7 @@ use super::io::ReplicaSide;
 use super::link::Event;
 use super::sync::SyncStep;
 use crate::base::memory;
+use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::control::{ControlExecutor, Env};
@@ -24,7 +25,7 @@ use crate::shard::ShardIo;
 use crate::shard::barrier::BarrierWork;
 
 /// The most bytes of commands that a repair adds to the append-only file. They are written and synced in one step.
-const MAX_PATCH_BYTES: usize = 256 << 20;
+pub const MAX_PATCH_BYTES: usize = 256 << 20;
 
 /// A repair whose snapshot is arriving.
 pub(crate) struct RepairLoad {
@@ -63,7 +64,7 @@ impl RepairLoad {
     pub(crate) fn log(&mut self, commands: Option<&[LogBatch]>) -> bool {
         self.patch = self.patch.take().zip(commands).and_then(|(mut patch, commands)| {
             commands.iter().for_each(|batch| patch.add(batch));
-            (patch.bytes() <= MAX_PATCH_BYTES.min(Headroom::now().half())).then_some(patch)
+            (patch.bytes() <= threshold!(MAX_PATCH_BYTES).min(Headroom::now().half())).then_some(patch)
         });
         self.patch.is_some()
     }

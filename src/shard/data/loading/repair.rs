@@ -15,14 +15,13 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::MergedKey;
 use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
+use crate::shard::limits::MAX_LOGGED_BYTES_PER_STEP;
 use crate::shard::mesh::tasks::{ask_control, on_all};
 use crate::shard::role::Loading;
 use crate::shard::{Shard, ShardIo};
 
 /// The keys of one step: about a millisecond of work, after which the shard shows that it is alive.
 const KEYS_PER_STEP: usize = 2048;
-/// The most bytes of values that one step writes as commands. That takes about a tenth of a second.
-const MAX_LOGGED_BYTES_PER_STEP: usize = 64 << 20;
 
 /// The commands of one step.
 #[derive(Default)]
