@@ -110,7 +110,7 @@ pub(crate) enum Refusal {
 /// A write that awaits its confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
-    topic: Topic,
+    pub topic: Topic,
     version: Version,
     /// The epoch in which it can be confirmed.
     term: Term,

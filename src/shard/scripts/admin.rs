@@ -15,6 +15,7 @@ use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::session::client::Client;
 use crate::shard::control::{CatalogRequest, ControlRequest};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
+use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
@@ -77,8 +78,11 @@ async fn change_scripts_of_group(call: Rc<TaskCall>) -> Result<Out, Error> {
     let reply = call.here(|shard, _| build_reply(call.proto, |out| shard.scripts.engine.script_command(&args, out)))?;
     let loaded = args.is(1, "load").then(|| args.get(2).to_vec());
     let request = |answer| ControlRequest::Catalog(CatalogRequest::ChangeScripts { loaded, answer });
-    ask_control(&call.core, request).await.ok_or(SHUTTING_DOWN)??;
-    Ok(reply)
+    match ask_control(&call.core, request).await.ok_or(SHUTTING_DOWN)? {
+        // A cluster's clients stay connected through a hand-over, and get a replica's reply.
+        Err(error) if error == READ_ONLY && call.here(|shard, _| shard.env.config.cluster_enabled) => Ok(reply),
+        confirmed => confirmed.map(|()| reply),
+    }
 }
 
 /// Changes the function libraries under the whole-node lock, so that the change cannot overlap with the start of a

@@ -19,7 +19,7 @@ use crate::script::Registry;
 use crate::shard::control::CatalogRequest;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::pipeline::admission::node_state::{NO_QUORUM, READ_ONLY};
+use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::{Message, ShardIo};
 use cluster::ClusterPart;
 use files::Files;
@@ -131,7 +131,7 @@ impl CatalogSide {
             CatalogRequest::ChangeScripts { loaded, answer } => {
                 match self.write_scripts(registry, &roster, loaded.as_deref()) {
                     Ok(receipt) => self.waiting.push((receipt, answer)),
-                    Err(Refusal::NotPrimary | Refusal::NoMajority) => answer.send(io, Err(NO_QUORUM)),
+                    Err(Refusal::NotPrimary | Refusal::NoMajority) => answer.send(io, Err(READ_ONLY)),
                     Err(Refusal::TooLarge) => answer.send(io, Ok(())),
                 }
             }
@@ -173,6 +173,9 @@ impl CatalogSide {
         self.files.save(&self.catalog, now_ms);
         for (receipt, answer) in std::mem::take(&mut self.waiting) {
             match self.catalog.verdict(&roster, receipt, now_ms) {
+                Some(false) if receipt.topic == Topic::Scripts && !self.catalog.may_write(&roster) => {
+                    answer.send(io, Err(READ_ONLY))
+                }
                 Some(is_confirmed) => {
                     self.cluster.on_verdict(io, receipt, is_confirmed.then_some(()).ok_or(UNCONFIRMED), answer)
                 }
