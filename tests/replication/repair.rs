@@ -473,3 +473,32 @@ fn a_repair_with_a_huge_value_waits_for_the_save_and_the_rewrite() {
     old.restart();
     assert_eq!((contents(&old), syncs(&new).0), (contents(&new), 0));
 }
+
+#[test]
+fn a_promoted_node_refuses_writes_until_it_can_store_its_synced_data() {
+    let (old, new) = diverged(&LOGS);
+    let limit = |bytes: &str| {
+        let options = [format!("--fsize={bytes}:unlimited"), format!("--pid={}", old.server().pid())];
+        assert!(std::process::Command::new("prlimit").args(options).status().unwrap().success());
+    };
+    limit("0");
+    follow(&old, &new);
+    wait_until("the rewrite fails", || old.info().text("aof_last_bgrewrite_status") == "err");
+    old.promote();
+    assert!(old.conn().cmd("INCR a").text().starts_with("MISCONF"));
+    limit("unlimited");
+    wait_until("writes resume", || !old.conn().cmd("INCR a").is_error());
+}
+
+#[test]
+fn the_disk_position_of_the_old_history_confirms_no_write() {
+    let (old, new) = diverged(&LOGS);
+    fill(&old, "lost", 100, "v");
+    // The link's timer reads that position while the keys load.
+    old.set("key-load-delay", "100000");
+    follow(&old, &new);
+    old.pause();
+    let mut conn = new.conn();
+    conn.ok("INCR a");
+    assert_eq!(conn.ok("WAITAOF 0 1 100").items()[1].int(), 0);
+}

@@ -64,7 +64,7 @@ impl Files {
             // Another server may not know the format of a payload, and would skip its key.
             self.is_rewrite_scheduled = true;
         }
-        self.moving = env.config.syncs_always().then(|| env.shared.sequencer.next());
+        self.after_sync = Some(env.shared.sequencer.next());
         self.on_aof_progress(io, env, primary);
     }
 
@@ -88,6 +88,13 @@ impl Files {
         let (ends, saves) = (self.is_exiting, self.saving.is_some());
         if self.moving.is_some() && (awaits_data || self.log.as_ref().is_none_or(|log| log.has_base)) {
             self.moving = None;
+        }
+        if self
+            .after_sync
+            .take_if(|_| !env.config.appendonly || self.log.as_ref().is_some_and(|log| log.has_base))
+            .is_some()
+        {
+            self.publish_disk_errors(io, env);
         }
         let stream = primary.machine.stream();
         self.answer_log_waits(io, stream, is_replica);
@@ -138,7 +145,8 @@ impl Files {
     /// also wait for the disk.
     fn publish_on_disk(&self, env: &Env) -> bool {
         let synced = self.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
-        let below = synced.or(self.moving).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
+        let below =
+            synced.or(self.moving).or(self.after_sync).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
         env.shared.set_on_disk(below)
     }
 }

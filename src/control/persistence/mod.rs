@@ -80,9 +80,11 @@ pub(crate) struct Files {
     log: Option<AofWriter>,
     /// Commands waiting for the append-only file to be synced; at most one per client.
     log_waits: Vec<LogWait>,
-    /// Set while the append-only file is being recreated, in a new `dir` or after a sync. The journal batches from this
-    /// number on are in no file that a start would load.
+    /// Set while the append-only file is being recreated in a new `dir`. The old file contains all journal batches
+    /// below this number.
     moving: Option<u64>,
+    /// The first journal batch after a sync, until the append-only file has the data of that sync.
+    after_sync: Option<u64>,
     /// Whether `appendonly` is off and the AOF writer in `log` exists only to serve one BGREWRITEAOF.
     rewrites_only: bool,
     /// Whether client writes are paused because the append-only file lags too far behind.
@@ -221,6 +223,11 @@ impl Files {
         self.has_aof() && !self.has_complete_aof() && self.stats.last_rewrite.is_some_and(|(is_well, _)| !is_well)
     }
 
+    /// Whether `appendfsync always` cannot keep its promise, because the rewrite after a sync has failed.
+    fn lacks_synced_data(&self, config: &Config) -> bool {
+        config.syncs_always() && self.after_sync.is_some() && self.cannot_begin_log()
+    }
+
     pub(crate) fn has_aof(&self) -> bool {
         self.log.is_some() && !self.rewrites_only
     }
@@ -244,8 +251,9 @@ impl Files {
             saves_before.take_if(|_| !is_well);
             return Some(is_well);
         }
-        if self.saving.is_none() && self.save_retry.is_allowed(crate::base::clock::steady_ms() / 1000) {
-            (self.is_save_scheduled, *saves_before) = (true, Some(self.ended_saves));
+        if self.saving.is_none() {
+            *saves_before = Some(self.ended_saves);
+            self.is_save_scheduled |= self.save_retry.is_allowed(crate::base::clock::steady_ms() / 1000);
         }
         None
     }
@@ -279,13 +287,14 @@ impl Files {
     /// Publishes to the shards whether a disk error blocks client writes.
     fn publish_disk_errors(&self, io: &mut ShardIo, env: &Env) {
         let has_points = !env.config.save.0.is_empty() && env.config.stop_writes_on_bgsave_error;
-        let trouble = if self.log.as_ref().is_some_and(|log| log.failed.is_some()) {
-            DiskTrouble::AppendOnly as u8
-        } else if has_points && self.stats.last_save.is_some_and(|(is_well, _)| !is_well) {
-            DiskTrouble::Snapshot as u8
-        } else {
-            0
-        };
+        let trouble =
+            if self.log.as_ref().is_some_and(|log| log.failed.is_some()) || self.lacks_synced_data(&env.config) {
+                DiskTrouble::AppendOnly as u8
+            } else if has_points && self.stats.last_save.is_some_and(|(is_well, _)| !is_well) {
+                DiskTrouble::Snapshot as u8
+            } else {
+                0
+            };
         if env.shared.persistence.disk_trouble.swap(trouble, Ordering::Relaxed) != trouble {
             order_all(io, || Order::DiskTroubleChanged);
         }

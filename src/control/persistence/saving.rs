@@ -256,10 +256,11 @@ impl Files {
                 stats.rewrites += 1;
                 stats.rewrite_failures = if is_well { 0 } else { stats.rewrite_failures + 1 };
                 self.rewrite_retry = Retry::after_rewrite(now_s, stats.rewrite_failures);
-                if env.config.group.is_some() && self.cannot_begin_log() {
-                    // The group lacks this member until the file exists.
+                if env.config.group.is_some() && self.cannot_begin_log() || self.lacks_synced_data(&env.config) {
+                    // The node takes no writes until the file exists.
                     self.rewrite_retry = Retry::after_save(now_s);
                 }
+                self.publish_disk_errors(io, env);
                 self.on_aof_progress(io, env, primary);
             }
         }
