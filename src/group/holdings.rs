@@ -135,6 +135,11 @@ impl Group {
         self.holdings.files_cover = None;
     }
 
+    /// Keeps a deposed primary from serving reads until it has caught up, because it is about to log further writes.
+    pub(crate) fn expect_tail(&mut self) {
+        self.holdings.has_caught_up = false;
+    }
+
     /// Decides whether the files that were loaded at the start hold every acknowledged write.
     fn judge_files(&mut self) {
         if self.is_state_older_than_data() && !self.omits(Rule::StateBound) {

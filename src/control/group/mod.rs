@@ -375,7 +375,16 @@ impl ControlExecutor {
         let Some(group) = self.group.as_deref_mut() else { return };
         let (status, now_ms) = (group.status(), clock::lease_ms());
         group.log_problem(&status.problem, now_ms);
-        if group.machine.is_deposed() {
+        let scripts = &self.env.shared.scripting.long;
+        if (scripts.is_any_blocking() || scripts.busy_kind().is_some())
+            && group.machine.is_deposed()
+            && !self.roles.is_replica(&self.replica)
+        {
+            // Neither a replica nor a client may see the writes of half a script.
+            let primary_ms = self.primary.now_ms();
+            self.primary.machine.fence(primary_ms);
+            group.machine.expect_tail();
+            group.needs_step = true;
             order_all(io, || Order::EndDeposedScripts);
         }
         if let Some(own) = status.members.iter().find(|member| member.address == status.address) {
@@ -393,6 +402,7 @@ impl ControlExecutor {
     /// Continues after the role change that the group has ordered.
     pub(super) fn on_group_role_changed(&mut self) {
         if let Some(group) = &mut self.group {
+            self.primary.machine.is_fenced = false;
             group.plane.on_role_changed(&self.primary.machine);
             group.needs_step = true;
         }

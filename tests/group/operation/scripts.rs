@@ -1,7 +1,7 @@
 //! Loaded scripts survive failovers, restarts and lost volumes.
 
 use super::{SAVES, end_all, make_primary, on_primary, start, start_all};
-use crate::common::wait_until;
+use crate::common::{Server, wait_until};
 use crate::support::{Group, Member};
 use std::fs;
 
@@ -65,10 +65,14 @@ fn a_deposed_primary_ends_an_endless_script_and_returns_without_its_writes() {
     on_primary(&group, "SET key 1");
     for command in ["'INCR', 'key'", "'FLUSHALL'"] {
         let old = group.settle();
+        let outside = Server::basalt(&["--replicaof", "127.0.0.1", &group[old].port.to_string()]);
+        wait_until("the replica has the key", || outside.conn().cmd("GET key").text_or_nil() == "1");
         let mut conn = group[old].conn();
         conn.send(&["EVAL", &format!("redis.call({command}) while true do end"), "0"]).unwrap();
         group.primary_among(&group.others(old));
         make_primary(&group, old);
+        let calls = outside.conn().ok("INFO commandstats").text();
+        assert!(!calls.contains("incr") && !calls.contains("flushall"), "{calls}");
         assert_eq!(on_primary(&group, "GET key").text(), "1");
     }
 }

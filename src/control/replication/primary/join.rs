@@ -70,7 +70,7 @@ impl Primary {
 
     fn read_request(&self, handshake: &ReplicaHandshake) -> Result<Request, String> {
         let args = handshake.request.args();
-        if self.failover != Failover::None {
+        if self.failover != Failover::None || self.is_fenced {
             return Err("NOMASTERLINK Can't SYNC while failing over".into());
         }
         if self.is_for_other_epoch(handshake) {

@@ -15,6 +15,12 @@ impl Primary {
         self.stream.append(PING);
     }
 
+    /// Closes all links, and accepts none until the next change of role.
+    pub(crate) fn fence(&mut self, now_ms: u64) {
+        self.is_fenced = true;
+        self.drop_all(Reason::Resync, now_ms);
+    }
+
     /// Whether the connection comes from a member that wants another primary than this one.
     pub(super) fn is_for_other_epoch(&self, handshake: &ReplicaHandshake) -> bool {
         let is_current = |epoch: &str| self.role == Role::Primary && self.stream.history().id().starts_with(epoch);

@@ -118,6 +118,8 @@ pub(crate) struct Primary {
     is_log_turning_off: bool,
     /// The state of the snapshot that is being saved to `dump.rdb` or an AOF base file, if any.
     saving: saving::Saving,
+    /// See [`Primary::fence`].
+    pub is_fenced: bool,
     beside_save: saving::BesideSave,
     /// Whether a save goes before all full syncs but those that a group needs to take writes.
     pub save_goes_first: bool,
@@ -173,6 +175,7 @@ impl Primary {
             good_replicas: 0,
             is_log_turning_off: false,
             saving: saving::Saving::default(),
+            is_fenced: false,
             beside_save: Default::default(),
             save_goes_first: false,
             is_file_recoverable: false,
