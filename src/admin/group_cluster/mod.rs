@@ -233,10 +233,10 @@ impl Tool {
         let lost = self.retry(|nodes| replacement::lost_groups(nodes, known))?;
         for (_, Row { name, slots, .. }) in &lost {
             let ranges = slots.to_string().trim().replace(' ', ",");
-            writeln!(io::stdout(), "Plan: give up the lost group '{name}' and its keys")?;
+            writeln!(io::stdout(), "Plan: give the slots of the lost group '{name}' to its new members")?;
             writeln!(
                 io::stdout(),
-                "To get them from a backup afterwards: basalt restore ... --merge --slots {ranges}"
+                "To get its keys from a backup afterwards: basalt restore ... --merge --slots {ranges}"
             )?;
         }
         if lost.is_empty() {

@@ -55,7 +55,7 @@ impl GroupCluster {
             }
             Body::Summary { summary } => self.on_summary(summary),
             Body::Have { stamps, is_reply } => self.on_stamps(&from, &stamps, is_reply),
-            Body::Get { topic, offset } => self.on_part_request(from, topic, offset),
+            Body::Get { wanted, offset } => self.on_part_request(from, wanted, offset),
             Body::Part { part } => self.on_part(&from, part),
         }
     }

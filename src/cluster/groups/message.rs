@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::group::catalog::{Hex, Topic};
+use crate::group::catalog::Hex;
 use crate::group::wire::{Text, Wire, Words, wire_enum, wire_struct};
 use crate::group::{Assignment, Generation, GroupId, MemberOutline};
 
@@ -51,7 +51,7 @@ pub(super) enum Body {
     },
     /// Asks another group's primary for a part of a document.
     Get {
-        topic: Topic,
+        wanted: Wanted,
         offset: u64,
     },
     Part {
@@ -66,7 +66,7 @@ wire_enum!(Body {
     "apply" => Apply { group, name, contact },
     "verdict" => Verdict { contact, refusal },
     "hand-over" => HandOver { epoch },
-    "get" => Get { topic, offset },
+    "get" => Get { wanted, offset },
     "part" => Part { part },
 });
 
@@ -88,9 +88,20 @@ impl Message {
     }
 }
 
+/// What a primary takes from another group's document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    ChangedUsers,
+    AllUsers,
+    Scripts,
+    Libraries,
+}
+
+wire_enum!(Wanted { "changes" => ChangedUsers {}, "users" => AllUsers {}, "scripts" => Scripts {}, "libraries" => Libraries {} });
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Part {
-    pub topic: Topic,
+    pub wanted: Wanted,
     /// Parts of the same version fit together.
     pub version: (u64, u64),
     pub offset: u64,
@@ -98,7 +109,7 @@ pub(super) struct Part {
     pub bytes: Hex,
 }
 
-wire_struct!(Part { topic, version, offset, is_last, bytes });
+wire_struct!(Part { wanted, version, offset, is_last, bytes });
 
 /// A primary's statement about its group's users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -31,12 +31,12 @@ use tracing::warn;
 
 pub use directory::{MAX_GROUPS, SILENCE_MS};
 pub(crate) use interface::{Chore, CopyOrder, CopyProgress, Operation, Routing, Settings};
-pub(crate) use message::Message;
+pub(crate) use message::{Message, Wanted};
 pub(crate) use profile::encode_profile;
 pub(crate) use requests::{CANCELLED, UNCONFIRMED};
 pub use requests::{MAX_RANGES, REQUEST_TIMEOUT_MS};
 pub use routing::HOLD_MS;
-pub(crate) use sharing::{OwnUsers, Wanted};
+pub(crate) use sharing::OwnUsers;
 pub(crate) use syntax::parse_operation;
 pub(crate) use views::NodeTable;
 

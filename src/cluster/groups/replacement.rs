@@ -11,7 +11,7 @@
 use super::directory::Directory;
 use super::message::{Body, Message, Summary};
 use super::recovery::add_forgotten;
-use super::{GroupCluster, SILENCE_MS};
+use super::{Chore, GroupCluster, SILENCE_MS, Wanted};
 use crate::group::Assignment;
 
 /// The cluster whose heartbeats reach a group that is in none.
@@ -75,15 +75,15 @@ impl GroupCluster {
         Ok(Assignment { cluster, slots, version, forgotten, is_unverified: true, ..Assignment::default() })
     }
 
-    /// Returns `Some` once a group that replaces a lost one has the cluster's users and scripts, or if it is no such group.
+    /// Returns `Some` once a replacement has the cluster's users, scripts and libraries, or if this group is none.
     pub(super) fn inherit_as_replacement(&mut self) -> Option<()> {
         // Every other unverified group has been recovered by force.
-        let is_replacement = self.outline.as_ref()?.generation.recoveries == 0;
+        let is_replacement = |it: &Summary| it.assignment.is_unverified && it.stamp.generation.recoveries == 0;
+        let own = self.own_summary(&self.address, 0)?;
         let others =
-            self.others().map(|entry| &entry.summary).filter(|it| is_replacement && !it.assignment.is_unverified);
-        match others.min_by_key(|it| it.assignment.slots.is_empty()).map(|it| it.group()) {
-            Some(source) => self.inherit(source, true)?.ok(),
-            None => Some(()),
-        }
+            self.others().map(|entry| &*entry.summary).filter(|it| is_replacement(&own) && !is_replacement(it));
+        let Some(source) = others.min_by_key(|it| it.assignment.slots.is_empty()) else { return Some(()) };
+        self.inherit(source.group(), &[Wanted::AllUsers, Wanted::Scripts, Wanted::Libraries])?.ok()?;
+        self.result_of(Chore::Commit).map(drop)
     }
 }

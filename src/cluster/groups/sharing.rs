@@ -14,10 +14,10 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::directory::Entry;
-use super::message::{Body, Inventory, Part, UsersState};
+use super::message::{Body, Inventory, Part, UsersState, Wanted};
 use super::{GroupCluster, MAX_GROUPS, SILENCE_MS};
 use crate::group::GroupId;
-use crate::group::catalog::{Hex, MAX_DOCUMENT_BYTES, Topic, UserList};
+use crate::group::catalog::{Hex, MAX_DOCUMENT_BYTES, UserList};
 use crate::group::wire::MAX_NUMBER;
 use crate::slots::SLOTS;
 
@@ -46,14 +46,6 @@ impl OwnUsers {
     }
 }
 
-/// What the driver takes from another group's document.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
-    ChangedUsers,
-    AllUsers,
-    Scripts,
-}
-
 #[derive(Default)]
 pub(super) struct Sharing {
     own: OwnUsers,
@@ -65,7 +57,7 @@ pub(super) struct Sharing {
     /// Why the last merge of changes was refused, and when to try again.
     refusal: Option<(String, u64)>,
     /// The requests for parts since the last step.
-    requests: Vec<(String, Topic, u64)>,
+    requests: Vec<(String, Wanted, u64)>,
     /// The outcome of each document that this round has inherited.
     inherited: Vec<(Wanted, Result<(), String>)>,
 }
@@ -85,12 +77,6 @@ enum Stage {
     Merging,
 }
 
-impl Wanted {
-    fn topic(self) -> Topic {
-        if self == Wanted::Scripts { Topic::Scripts } else { Topic::Users }
-    }
-}
-
 impl Sharing {
     /// Drops what belongs to the previous epoch or assignment.
     pub(super) fn renew(&mut self) {
@@ -105,22 +91,24 @@ impl Sharing {
 
 /// The driver's side. A call of `step` must follow.
 impl GroupCluster {
-    /// Sets the own users, and answers the requests for them and for the document of `scripts`.
-    pub(crate) fn offer_documents(&mut self, users: &OwnUsers, scripts: &[u8]) {
+    /// Sets the own users, and answers the requests for them and for the documents of `scripts` and `libraries`.
+    pub(crate) fn offer_documents(&mut self, users: &OwnUsers, scripts: &[u8], libraries: impl Fn() -> Vec<u8>) {
         let before = std::mem::replace(&mut self.sharing.own, users.clone());
         self.sharing.included.extend(before.state.changes().filter(|_| before.state != users.state));
-        for (to, topic, offset) in std::mem::take(&mut self.sharing.requests) {
-            let (version, content) = match (topic, users.state) {
-                (Topic::Users, UsersState::Confirmed { changes, others }) => ((changes, others), &*users.content),
-                // This document only grows, until a flush changes its first bytes.
-                (Topic::Scripts, _) => {
-                    ((self.epoch(), scripts.first_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())), scripts)
+        for (to, wanted, offset) in std::mem::take(&mut self.sharing.requests) {
+            let listed = (wanted == Wanted::Libraries).then(&libraries);
+            let (version, content) = match (wanted, users.state) {
+                (Wanted::Scripts | Wanted::Libraries, _) => {
+                    // Such a document only grows, until its first bytes change.
+                    let content = listed.as_deref().unwrap_or(scripts);
+                    ((self.epoch(), content.first_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())), content)
                 }
-                (Topic::Users | Topic::Logins, _) => continue,
+                (_, UsersState::Confirmed { changes, others }) => ((changes, others), &*users.content),
+                (Wanted::ChangedUsers | Wanted::AllUsers, _) => continue,
             };
             let rest = content.get(offset as usize..).unwrap_or_default();
             let (bytes, is_last) = (Hex(rest[..rest.len().min(PART_BYTES)].to_vec()), rest.len() <= PART_BYTES);
-            self.send(&to, Body::Part { part: Part { topic, version, offset, is_last, bytes } });
+            self.send(&to, Body::Part { part: Part { wanted, version, offset, is_last, bytes } });
         }
     }
 
@@ -141,7 +129,7 @@ impl GroupCluster {
         sharing.refusal = result.clone().err().map(|reason| (reason, self.now_ms + RETRY_MS));
         match fetch.wanted {
             Wanted::ChangedUsers => sharing.included.extend(result.map(|()| fetch.version.0)),
-            Wanted::AllUsers | Wanted::Scripts => sharing.inherited.push((fetch.wanted, result)),
+            Wanted::AllUsers | Wanted::Scripts | Wanted::Libraries => sharing.inherited.push((fetch.wanted, result)),
         }
     }
 
@@ -170,22 +158,23 @@ impl GroupCluster {
         Inventory { users: self.sharing.own.state, groups: groups % MAX_NUMBER }
     }
 
-    pub(super) fn on_part_request(&mut self, from: String, topic: Topic, offset: u64) {
+    pub(super) fn on_part_request(&mut self, from: String, wanted: Wanted, offset: u64) {
         if self.leads() && self.sharing.requests.len() < MAX_GROUPS && self.audience(true).contains(&from) {
-            self.sharing.requests.push((from, topic, offset));
+            self.sharing.requests.push((from, wanted, offset));
         }
     }
 
-    pub(super) fn on_part(&mut self, from: &str, Part { topic, version, offset, is_last, bytes }: Part) {
+    pub(super) fn on_part(&mut self, from: &str, Part { wanted, version, offset, is_last, bytes }: Part) {
         let Some(fetch @ Fetch { stage: Stage::Asking { .. }, .. }) = &mut self.sharing.fetch else { return };
-        if (from, topic, offset) != (&fetch.address, fetch.wanted.topic(), fetch.content.len() as u64) {
+        if (from, wanted, offset) != (&fetch.address, fetch.wanted, fetch.content.len() as u64) {
             return;
         }
         fetch.content.extend(bytes.0);
-        if std::mem::replace(&mut fetch.version, version) != version && offset > 0
-            || fetch.content.len() > MAX_DOCUMENT_BYTES
-        {
+        if std::mem::replace(&mut fetch.version, version) != version && offset > 0 {
             self.sharing.fetch = None;
+        } else if fetch.content.len() > MAX_DOCUMENT_BYTES {
+            fetch.stage = Stage::Merging;
+            self.on_merged(Err(format!("They exceed {MAX_DOCUMENT_BYTES} bytes.")));
         } else {
             fetch.stage = if is_last { Stage::Complete } else { Stage::Asking { ask_ms: 0, heard_ms: self.now_ms } };
         }
@@ -218,7 +207,7 @@ impl GroupCluster {
             self.sharing.fetch = None;
         } else if self.now_ms >= *ask_ms {
             *ask_ms = self.now_ms + REPEAT_MS;
-            let (to, request) = (address.clone(), Body::Get { topic: wanted.topic(), offset: content.len() as u64 });
+            let (to, request) = (address.clone(), Body::Get { wanted: *wanted, offset: content.len() as u64 });
             self.send(&to, request);
         }
     }
@@ -241,23 +230,22 @@ impl GroupCluster {
         own.state.may_be_shared() && theirs.may_be_shared() && !theirs.changes().is_some_and(is_included)
     }
 
-    /// Copies the scripts of group `source`, and if `takes_users` its users. Returns the outcome once there is one. After
-    /// an error, the next call tries again.
-    pub(super) fn inherit(&mut self, source: GroupId, takes_users: bool) -> Option<Result<(), String>> {
+    /// Copies those of the `wanted` documents that group `source` shares with this one. Returns the outcome once there is
+    /// one. After an error, the next call tries again.
+    pub(super) fn inherit(&mut self, source: GroupId, wanted: &[Wanted]) -> Option<Result<(), String>> {
         let (entry, may_fetch) = (self.directory.get(source)?, self.may_fetch());
-        let wanted: &[Wanted] = match entry.inventory.users {
+        let shares_users = match entry.inventory.users {
             UsersState::Unknown => return None,
-            UsersState::EarlierRelease => &[],
-            UsersState::Confirmed { .. } if takes_users && self.sharing.own.state.may_be_shared() => {
-                &[Wanted::AllUsers, Wanted::Scripts]
-            }
-            UsersState::Confirmed { .. } | UsersState::NotShared => &[Wanted::Scripts],
+            UsersState::EarlierRelease => return Some(Ok(())),
+            UsersState::NotShared => false,
+            UsersState::Confirmed { .. } => self.sharing.own.state.may_be_shared(),
         };
+        let mut wanted = wanted.iter().filter(|wanted| shares_users || **wanted != Wanted::AllUsers);
         let inherited = &mut self.sharing.inherited;
         if let Some((_, failure)) = inherited.pop_if(|(_, result)| result.is_err()) {
             return Some(failure);
         }
-        match wanted.iter().find(|wanted| inherited.iter().all(|(done, _)| done != *wanted)) {
+        match wanted.find(|wanted| inherited.iter().all(|(done, _)| done != *wanted)) {
             Some(next) if may_fetch => self.sharing.begin_fetch(entry, *next, self.now_ms),
             Some(_) => {}
             None => return Some(Ok(())),
@@ -266,7 +254,10 @@ impl GroupCluster {
     }
 
     pub(super) fn refusal_of_users(&self) -> Option<String> {
-        self.sharing.refusal.as_ref().map(|(reason, _)| format!("This group cannot take the cluster's users: {reason}"))
+        self.sharing
+            .refusal
+            .as_ref()
+            .map(|(reason, _)| format!("This group cannot take the cluster's users or scripts: {reason}"))
     }
 
     /// Describes a lasting difference between the users of this group and of another one that has slots.
@@ -277,7 +268,8 @@ impl GroupCluster {
             let (name, theirs) = (&entry.summary.name, entry.inventory.users);
             if theirs.changes() == Some(changes) && theirs != own {
                 Some(format!(
-                    "Group '{name}' has other users. Compare ACL LIST. ACL SETUSER NAME gives all groups that user."
+                    "Group '{name}' has other users. Compare ACL LIST. Then send ACL SETUSER NAME to the \
+                     group whose user is right."
                 ))
             } else {
                 (changes != 0 && !theirs.may_be_shared()).then(|| {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::{Chore, CopyOrder, CopyProgress, GroupCluster, SILENCE_MS};
+use super::{Chore, CopyOrder, CopyProgress, GroupCluster, SILENCE_MS, Wanted};
 use crate::group::wire::Text;
 use crate::group::{Assignment, Generation, Group, Transfer, TransferStage};
 use crate::slots::Ranges;
@@ -205,8 +205,10 @@ impl GroupCluster {
             );
             return Some(Assignment { failure: Text::new(&reason), ..own.clone() });
         }
+        let wanted: &[Wanted] =
+            if offer.keeps_keys { &[Wanted::Scripts] } else { &[Wanted::AllUsers, Wanted::Scripts] };
         if own.slots.is_empty()
-            && let Err(reason) = self.inherit(peer, !offer.keeps_keys)?
+            && let Err(reason) = self.inherit(peer, wanted)?
         {
             let reason = format!("Group '{}' cannot take the users or scripts: {reason}", self.settings.name);
             return Some(Assignment { failure: failure_text(&reason), ..own.clone() });

@@ -172,7 +172,7 @@ impl GroupSide {
 
     /// Exchanges users and scripts with the other groups. Call it before each step of `cluster`.
     pub(super) fn share_catalog(&mut self, io: &mut ShardIo, env: &Env, cluster: &mut GroupCluster) {
-        if self.catalog.share(io, &env.shared.scripting.registry, &self.machine, cluster) {
+        if self.catalog.share(io, &env.shared, &self.machine, cluster) {
             self.step_soon(io);
         }
     }

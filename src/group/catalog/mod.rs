@@ -170,9 +170,11 @@ impl Catalog {
         self.shares_users && roster.is_majority(|seat| self.progress_of(seat, Topic::Users).is_some())
     }
 
-    /// Whether a member is up that does not replicate users.
-    pub(crate) fn has_member_with_own_users(&self, roster: &Roster<'_>) -> bool {
-        roster.seats.iter().any(|seat| seat.run.is_some() && self.progress_of(seat, Topic::Users).is_none())
+    /// Whether this member does not replicate users, or no majority would even with all members up.
+    pub(crate) fn keeps_own_users(&self, roster: &Roster<'_>) -> bool {
+        let voters = || roster.seats.iter().filter(|seat| seat.votes);
+        let may_share = voters().filter(|seat| seat.run.is_none() || self.progress_of(seat, Topic::Users).is_some());
+        !self.shares_users || may_share.count() <= voters().count() / 2
     }
 
     // Input. A call of `step` must follow.

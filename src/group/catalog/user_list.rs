@@ -76,15 +76,14 @@ impl UserList {
         hasher.map_or(0, |hasher| hasher.digest() % MAX_NUMBER)
     }
 
-    /// Takes the users with these names from `new`, and stamps those that change or have no stamp yet.
+    /// Takes the users with these names from `new`. Even an unchanged one gets a new stamp, because another group may
+    /// have an earlier change that this one has not seen.
     pub(crate) fn change(&mut self, names: &[UserName], new: &UserList, unix_ms: u64) {
         for name in names {
             let (entry, line) = (self.entries.entry(name.clone()).or_default(), new.line_of(name));
-            if entry.stamp.is_none() || entry.line.as_deref() != line {
-                let old = entry.stamp.unwrap_or_default();
-                let (deletions, unix_ms) = (old.deletions + u64::from(line.is_none()), unix_ms.max(old.unix_ms + 1));
-                *entry = Entry { stamp: Some(Stamp { deletions, unix_ms }), line: line.map(Into::into) };
-            }
+            let old = entry.stamp.unwrap_or_default();
+            let (deletions, unix_ms) = (old.deletions + u64::from(line.is_none()), unix_ms.max(old.unix_ms + 1));
+            *entry = Entry { stamp: Some(Stamp { deletions, unix_ms }), line: line.map(Into::into) };
         }
         self.limit_deleted();
     }
@@ -145,6 +144,16 @@ mod tests {
         assert_eq!(stale, deleted);
         stale.merge(&changed(deleted, "a,b", "user a,b off", 5), false);
         assert_eq!(stale.line_of(b"a,b"), Some(&b"user a,b off"[..]));
+    }
+
+    #[test]
+    fn a_command_without_a_local_effect_outranks_an_earlier_change() {
+        for line in ["", "user a off"] {
+            let common = changed(list(""), "a", line, 1);
+            let (mut enabled, repeated) = (changed(common.clone(), "a", "user a on", 2), changed(common, "a", line, 3));
+            enabled.merge(&repeated, false);
+            assert_eq!(enabled, repeated);
+        }
     }
 
     #[test]

@@ -143,8 +143,8 @@ pub(crate) enum CatalogRequest {
     Read(Answer<[Document; 2]>),
     /// The answer to `Order::AdoptUsers`.
     Adopted { logins: Version, users: Version },
-    /// The answer to `Order::MergeUsers`.
-    Merged(Result<Receipt, Error>),
+    /// The answer to `Order::MergeUsers`, or without a receipt to `Order::AddLibraries`.
+    Merged(Result<Option<Receipt>, Error>),
 }
 
 pub(crate) enum UsersEdit {

@@ -14,6 +14,7 @@ use crate::shard::control::{Acknowledged, ClusterControl, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
+use crate::shard::scripts::admin::start_adding_libraries;
 use crate::shard::server::group_users;
 use crate::shard::transactions::blocking::record_wait_number;
 use crate::shard::{Env, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
@@ -77,6 +78,8 @@ pub(crate) enum Order {
     AdoptUsers,
     /// To the first shard: check and apply a merge with another group's users, which gives about this list.
     MergeUsers(Vec<u8>),
+    /// To the first shard: load these function libraries of another group, except those that this one has.
+    AddLibraries(Vec<Vec<u8>>),
     /// To the first shard: run this work on all shards at a barrier.
     PassBarrier(BarrierWork),
 
@@ -178,6 +181,7 @@ impl Shard {
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
             Order::AdoptUsers => group_users::start_adoption(&self.env),
             Order::MergeUsers(list) => group_users::start_merge(&self.env, list),
+            Order::AddLibraries(codes) => start_adding_libraries(&self.env, codes),
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::SelectKeys { id, names } => self.data.select_keys(id, &names),

@@ -13,11 +13,12 @@ use crate::commands::{Error, Flags, Outcome};
 use crate::rdb;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::session::client::Client;
+use crate::shard::barrier::lock_all;
 use crate::shard::control::{CatalogRequest, ControlRequest};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::transactions::busy::ScriptKind;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 use crate::transaction::locks::Mode;
 
 const NOT_BUSY_ERROR: Error = Error::text("NOTBUSY No scripts in execution right now.");
@@ -44,7 +45,7 @@ impl Shard {
         }
     }
 
-    /// Runs the FUNCTION RESTORE of a slot import. The caller has locked this shard's keys. That excludes other library
+    /// Changes the libraries for another node. The caller has locked this shard's keys. That excludes other library
     /// changes and the start of a snapshot, which lock all shards.
     pub(in crate::shard) fn restore_functions(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Outcome {
         build_reply(Proto::Resp2, |out| self.scripts.engine.function_command(args, out))?;
@@ -101,6 +102,28 @@ async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
     });
     call.unlock(lock);
     reply
+}
+
+/// Loads and logs the libraries that a group's primary lacks, and reports to the control executor.
+pub(in crate::shard) fn start_adding_libraries(env: &Env, codes: Vec<Vec<u8>>) {
+    let Some((core, tasks)) = env.executor() else { return };
+    tasks.spawn(async move {
+        let Some(lock) = lock_all(&core).await else { return };
+        core.with(|shard, io| {
+            let leads = shard.env.leads_group();
+            for code in codes.iter().filter(|_| leads) {
+                let load: OwnedArgs = [&b"FUNCTION"[..], b"LOAD", code].into_iter().collect();
+                if let Err(error) = shard.restore_functions(io, &load.args()) {
+                    warn!("Cluster: a function library of another group is left out: {error}");
+                }
+            }
+            shard.end_transaction(io, lock);
+            send_to_control(
+                io,
+                ControlRequest::Catalog(CatalogRequest::Merged(leads.then_some(None).ok_or(READ_ONLY))),
+            );
+        });
+    });
 }
 
 /// Returns a library change in a form that every replica accepts. Libraries have the same encoding in all RDB versions,

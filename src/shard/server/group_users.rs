@@ -98,7 +98,7 @@ pub(in crate::shard) fn start_merge(env: &Env, list: Vec<u8>) {
         })?;
         let receipt = write(&core, UsersEdit::Merge, needs_logins).await?;
         adopt(core).await;
-        Ok(receipt)
+        Ok(Some(receipt))
     };
     tasks.spawn(async move {
         let result = with_config_lock(&core, merge).await.unwrap_or(Err(SHUTTING_DOWN));

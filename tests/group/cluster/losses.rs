@@ -225,6 +225,8 @@ fn an_emptied_group_is_not_ready_and_returns_by_itself_if_it_may() {
     let cluster = Cluster::prepare(2, &directives).started();
     cluster.conn(0).ok("ACL DELUSER former");
     let (sha, mut cluster) = (cluster.conn(0).argv(&["SCRIPT", "LOAD", "return 1"]).text(), cluster.joined());
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 2 end)";
+    assert_eq!(cluster.conn(0).argv(&["FUNCTION", "LOAD", library]).text(), "lib");
     (0..3).for_each(|member| cluster[1][member].kill());
     for member in 0..3 {
         cluster[1][member].wipe();
@@ -238,6 +240,7 @@ fn an_emptied_group_is_not_ready_and_returns_by_itself_if_it_may() {
     cluster.assert_ownership();
     tool::run(&check);
     assert_eq!(cluster.conn(1).ok(&format!("EVALSHA {sha} 1 a")).int(), 1);
+    assert_eq!(cluster.conn(1).ok("FCALL f 1 a").int(), 2);
     assert_eq!(cluster.conn(1).ok("ACL USERS").items().len(), 1);
 }
 

@@ -50,7 +50,7 @@ fn no_message_makes_a_node_panic() {
             let mut member = cluster.worlds[place.0].member(place.1).expect("a running host");
             let machine = &mut cluster.nodes.get_mut(&place).expect("a running node").machine;
             machine.on_message(message);
-            machine.offer_documents(&Default::default(), b"scripts");
+            machine.offer_documents(&Default::default(), b"scripts", Vec::new);
             machine.step(member.group(), machine.now_ms + dice.pick(&[0, 5, 300]));
             machine.status();
             machine.topology(&config, &machine.node_table(&config, &[]));

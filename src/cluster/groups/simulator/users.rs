@@ -45,7 +45,7 @@ impl Node {
     pub(super) fn share_users(&mut self, env: &mut Env, group: usize, may_write: bool) {
         if !may_write {
             self.users = Driver::default();
-            return self.machine.offer_documents(&OwnUsers::default(), &[]);
+            return self.machine.offer_documents(&OwnUsers::default(), &[], Vec::new);
         }
         let (cluster, document) = (self.machine.cluster_id(), &mut env.users.documents[group]);
         if let Some((wanted, content)) = self.machine.take_document() {
@@ -57,7 +57,7 @@ impl Node {
         if (cluster, &*document) != (self.users.offered.0, &self.users.offered.1) {
             self.users.offered = (cluster, document.clone(), OwnUsers::confirmed(&UserList::parse(document, cluster)));
         }
-        self.machine.offer_documents(&self.users.offered.2, &[]);
+        self.machine.offer_documents(&self.users.offered.2, &[], Vec::new);
         if !self.users.deleting.is_empty()
             && let Some(verdict) = self.machine.verdict_on_users(false)
         {

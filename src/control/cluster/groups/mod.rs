@@ -154,9 +154,7 @@ impl GroupClusterSide {
         (status.bus_links, status.bus_bytes) = self.links.usage();
         let cluster = status.cluster.insert(self.machine.status());
         cluster.copied_slots = copied_slots;
-        if cluster.problem.is_empty() {
-            cluster.problem = self.links.problem();
-        }
+        cluster.problem = format!("{} {}", cluster.problem, self.links.problem()).trim().to_owned();
     }
 
     pub(in crate::control) fn reset_stats(&mut self) {

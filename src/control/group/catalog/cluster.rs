@@ -16,7 +16,7 @@ use crate::script::Registry;
 use crate::shard::control::UsersEdit;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo};
+use crate::shard::{Message, ShardIo, Shared};
 
 const RECOVERING: Error = Error::text("CLUSTERDOWN This group has yet to compare its users with the other groups.");
 const OVERRIDDEN: Error = Error::text("ERR Another group has changed the same user at the same time. Check ACL LIST.");
@@ -39,6 +39,7 @@ enum Merge {
         theirs: UserList,
         replaces: bool,
     },
+    AddingLibraries,
     Confirming(Receipt),
     Done(Outcome),
 }
@@ -62,8 +63,12 @@ impl ClusterPart {
         }
     }
 
-    pub(super) fn on_applied(&mut self, result: Result<Receipt, Error>) {
-        self.merge = Some(result.map_or_else(|error| Merge::Done(Err(error)), Merge::Confirming));
+    pub(super) fn on_applied(&mut self, result: Result<Option<Receipt>, Error>) {
+        self.merge = Some(if let Ok(Some(receipt)) = result {
+            Merge::Confirming(receipt)
+        } else {
+            Merge::Done(result.map(drop))
+        });
     }
 }
 
@@ -104,17 +109,25 @@ impl CatalogSide {
     pub(in crate::control) fn share(
         &mut self,
         io: &mut ShardIo,
-        registry: &Registry,
+        shared: &Shared,
         group: &Group,
         cluster: &mut GroupCluster,
     ) -> bool {
         let (roster, now_ms) = (group.roster(|_| None), clock::lease_ms());
         let is_current = self.update_offer(&roster, cluster.cluster_id(), now_ms);
-        cluster.offer_documents(&self.cluster.offered, &self.catalog.document(Topic::Scripts).content);
+        let libraries = || Scripts::document_of(&shared.library_codes());
+        cluster.offer_documents(&self.cluster.offered, &self.catalog.document(Topic::Scripts).content, libraries);
         let document = if self.cluster.merge.is_none() { cluster.take_document() } else { None };
         if let Some((wanted, content)) = &document {
             self.cluster.merge = Some(match wanted {
-                Wanted::Scripts => self.add_scripts(registry, &roster, content),
+                Wanted::Scripts => self.add_scripts(&shared.scripting.registry, &roster, content),
+                Wanted::Libraries => {
+                    io.post(
+                        0,
+                        Message::order(Order::AddLibraries(Scripts::bodies(content, 0).map(Into::into).collect())),
+                    );
+                    Merge::AddingLibraries
+                }
                 Wanted::ChangedUsers | Wanted::AllUsers => {
                     self.merge_users(io, &roster, cluster.cluster_id(), content, *wanted == Wanted::AllUsers)
                 }
@@ -125,7 +138,7 @@ impl CatalogSide {
                 self.catalog.verdict(&roster, *receipt, now_ms).map(|is| is.then_some(()).ok_or(UNCONFIRMED))
             }
             Some(Merge::Done(outcome)) => Some(outcome.clone()),
-            Some(Merge::Applying { .. }) | None => None,
+            Some(Merge::Applying { .. } | Merge::AddingLibraries) | None => None,
         };
         if let Some(outcome) = outcome {
             self.cluster.merge = None;
@@ -140,7 +153,7 @@ impl CatalogSide {
     /// Offers the users once a majority has them. Returns whether the offered ones are the latest.
     fn update_offer(&mut self, roster: &Roster<'_>, cluster: u64, now_ms: u64) -> bool {
         if !self.catalog.may_write(roster) || !self.catalog.is_sharing_users(roster) {
-            let is_certain = self.catalog.may_write(roster) && self.catalog.has_member_with_own_users(roster);
+            let is_certain = self.catalog.may_write(roster) && self.catalog.keeps_own_users(roster);
             self.cluster.offered = if is_certain { OwnUsers::not_shared() } else { OwnUsers::default() };
             self.cluster.latest = None;
             return false;
@@ -188,7 +201,7 @@ impl CatalogSide {
     fn answer_changes(&mut self, io: &mut ShardIo, roster: &Roster<'_>, cluster: &GroupCluster, is_current: bool) {
         let partial = |groups| {
             Error::with(format!(
-                "ERR The change is in effect here, but {groups} did not confirm it. It follows there as soon as possible."
+                "ERR The change is in effect here, but {groups} did not confirm it. Repeat it when all groups work."
             ))
         };
         self.cluster.changes.retain_mut(|change| {

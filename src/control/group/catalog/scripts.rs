@@ -5,6 +5,9 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::base::random::random_u64;
 use crate::group::catalog::{Document, Edit, Version};
 use crate::script::{Registry, Sha};
@@ -15,6 +18,10 @@ pub(super) struct Scripts {
     flush: [u8; 8],
     /// The scripts in the applied document.
     listed: HashSet<Sha>,
+}
+
+fn with_length(body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u64).to_le_bytes(), body].concat()
 }
 
 impl Scripts {
@@ -28,7 +35,7 @@ impl Scripts {
             return Edit::Append(Vec::new());
         }
         let head: &[u8] = if document.content.is_empty() { &[0; 8] } else { &[] };
-        Edit::Append([head, &(body.len() as u64).to_le_bytes(), body].concat())
+        Edit::Append([head, &with_length(body)].concat())
     }
 
     /// Applies what `document` has beyond version `applied`. A shard compiles a script at its first use.
@@ -42,6 +49,12 @@ impl Scripts {
             self.listed = HashSet::new();
         }
         self.listed.extend(Scripts::bodies(&document.content, kept).map(|body| registry.keep(body)));
+    }
+
+    /// Returns other code in the form of this document. Its first number is a hash of the rest.
+    pub(super) fn document_of(bodies: &[Bytes]) -> Vec<u8> {
+        let listed = bodies.iter().map(|body| with_length(body)).collect::<Vec<_>>().concat();
+        [&xxh3_64(&listed).to_le_bytes()[..], &listed].concat()
     }
 
     /// Iterates over the scripts in a document's content from offset `from` on.
