@@ -94,9 +94,13 @@ impl Shard {
             self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, &lost);
-            let now = self.cluster.view.slots_of_self_or_primary();
-            self.tracking.lose_slots(before.slots_of_self_or_primary().difference(&now).iter());
+            let lost = before.slots_of_self_or_primary().difference(&self.cluster.view.slots_of_self_or_primary());
+            self.tracking.lose_slots(lost.iter());
             self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
+            if !lost.is_empty() && self.cluster.topology().group.is_some() {
+                // What these clients have cached is unknown, and the new owner will not notify them.
+                self.invalidator().invalidate_everything(|mode| mode == crate::tracking::Mode::Broadcast);
+            }
         }
         if self.cluster.has_left() {
             let subscribers =

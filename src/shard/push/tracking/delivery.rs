@@ -7,7 +7,7 @@ use crate::resp::Proto;
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::{Message, Notice, ShardIo, post_notice};
-use crate::tracking::{Messages, Place, Reason, Redirect, Text, Tracker, Value};
+use crate::tracking::{Messages, Mode, Place, Reason, Redirect, Text, Tracker, Value};
 
 impl Invalidator<'_> {
     /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
@@ -58,10 +58,18 @@ impl Invalidator<'_> {
             return;
         }
         flushes.swap_remove(at);
+        self.invalidate_everything(|_| true);
+    }
+
+    /// Empties the caches of this shard's clients whose tracking mode `applies`.
+    pub(crate) fn invalidate_everything(&mut self, applies: impl Fn(Mode) -> bool) {
         if self.tracking.clients == 0 {
             return;
         }
-        let tracks = self.clients.iter().filter(|connection| connection.client.tracking.is_some());
+        let tracks = self
+            .clients
+            .iter()
+            .filter(|connection| connection.client.tracking.as_ref().is_some_and(|settings| applies(settings.mode)));
         let sockets: Vec<SocketId> = tracks.map(|connection| connection.client.socket).collect();
         for socket in sockets {
             self.with_client(socket, |this, client| this.invalidate_or_redirect(client, Place::Last, Value::Anything));

@@ -111,7 +111,11 @@ fn a_removed_group_invalidates_missing_keys_and_sends_its_subscribers_away() {
     let nodes = [primary(&cluster[1]), replica(&cluster[1])];
     let (caches, subscribers) =
         (subscribe(&nodes, "HELLO 3; READONLY; CLIENT TRACKING ON; GET a"), subscribe(&nodes, "SUBSCRIBE b"));
+    let by_prefix = subscribe(&nodes, "HELLO 3; CLIENT TRACKING ON BCAST");
     cluster.move_slots(1, 0, cluster.share(1));
+    for mut cache in by_prefix {
+        assert!(cache.read().unwrap().items()[1].is_nil());
+    }
     for mut cache in caches {
         assert_eq!(cache.read().unwrap().items()[1].items()[0].text(), "a");
     }
