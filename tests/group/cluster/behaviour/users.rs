@@ -7,10 +7,12 @@ use crate::support::{Cluster, DURABLE};
 const SHARES: (&str, &str) = ("group-replicate-acl", "yes");
 
 fn accepting(cluster: &Cluster, login: &str) -> usize {
-    members(cluster)
-        .iter()
-        .filter(|it| it.is_up() && !Conn::open(it.port).cmd(&format!("AUTH {login}")).is_error())
-        .count()
+    let accepts = |mut conn: Conn| {
+        send(&mut conn, &format!("AUTH {login}"));
+        // A deletion right after the login closes the connection.
+        !conn.read().is_ok_and(|reply| reply.is_error())
+    };
+    members(cluster).iter().filter(|it| it.is_up() && accepts(Conn::open(it.port))).count()
 }
 
 #[track_caller]
