@@ -153,8 +153,9 @@ fn clients() -> Table {
         .row(
             "keys of one connection's [sequenced commands](shards.md#commands-over-several-shards) in flight",
             shard::SEQUENCED_KEYS_PER_CLIENT,
-            "Its further commands wait for all replies. Each command counts as some more keys, and a slow one, such as \
-             `LRANGE` or `SETRANGE`, reaches the limit.",
+            "Its further commands wait for all replies. Other arguments count as keys too, and a slow command, \
+             such as `LRANGE` or `SETRANGE`, counts as some more. A `MULTI` block with a slow command reaches \
+             the limit.",
         )
         .row(
             "one shard's bundles of sequenced commands in flight; keys in one",
