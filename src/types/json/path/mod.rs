@@ -1,7 +1,7 @@
 //! Paths into JSON documents, in the two dialects of Redis: JSONPath, which starts with `$`, and the legacy syntax.
 //!
 //! Both predate RFC 9535 and differ from it, so no crate for that standard fits. Basalt accepts exactly Redis's syntax,
-//! because a Redis replica must understand every write. The manual lists it.
+//! because a Redis replica must understand every write.
 
 mod budget;
 mod parse;
