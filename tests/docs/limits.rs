@@ -418,7 +418,7 @@ fn groups() -> Table {
         .row(
             "time that a shard or the disk makes no progress; a script's own running time, without its waits",
             directive("group-stall-timeout"),
-            "A primary [gives up its role](groups.md#a-primary-that-cannot-serve). A replica gets no hand-over.",
+            "A primary [gives up its role](group-operations.md#a-primary-that-cannot-serve). A replica gets no hand-over.",
         )
         .row(
             "time until a member finds that its disk or its login has stopped working",
