@@ -1,7 +1,18 @@
 //! The server version and mode reported to clients.
 
-/// The Redis version reported to clients. Some clients gate features on it.
-pub(crate) const REDIS_VERSION: &str = "7.4.6";
+use std::sync::OnceLock;
+
+/// The `redis-ver` field of a snapshot.
+pub(crate) const RDB_REDIS_VERSION: &str = "7.4.6";
+
+/// The value of `reported-redis-version`, set once at start-up.
+pub(crate) static REPORTED_VERSION: OnceLock<String> = OnceLock::new();
+
+/// Returns the Redis version reported to clients, some of which gate features on it. Unit tests start no node, and get
+/// the version of snapshots.
+pub(crate) fn reported_version() -> &'static str {
+    REPORTED_VERSION.get().map_or(RDB_REDIS_VERSION, String::as_str)
+}
 
 /// The version that this node announces with `REPLCONF version`, which only Valkey reads. Valkey refuses to
 /// send a hash with expiring fields to a replica below 9.0.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::info::{DbInfo, NodeInfo, Section, ServerInfo, bytes_to_human};
 use super::replication_text;
 use crate::base::write_waits::WaitReason;
-use crate::commands::identity::{Mode, REDIS_VERSION};
+use crate::commands::identity::{Mode, reported_version};
 use crate::commands::modules;
 use crate::keyspace::miss_ratio::Estimate;
 
@@ -42,7 +42,7 @@ pub(super) fn section(text: &mut String, node: &NodeInfo, section: Section) {
 fn server(text: &mut String, server: &ServerInfo) {
     text.push_str("# Server\r\n");
     lines!(text,
-        "redis_version": "{}", REDIS_VERSION;
+        "redis_version": "{}", reported_version();
         "basalt_version": "{}", server.basalt_version;
         "redis_git_sha1": "{}", server.git_sha1;
         "redis_git_dirty": "{}", u8::from(server.git_dirty);

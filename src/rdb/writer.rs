@@ -12,7 +12,7 @@ use super::{Dialect, length};
 /// The metadata at the start of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Header<'a> {
-    /// The version that INFO reports as `redis_version`.
+    /// The value of the `redis-ver` field.
     pub redis_version: &'a str,
     /// The creation time as Unix time.
     pub created_s: u64,

@@ -6,7 +6,7 @@ use super::context::{Kind, LOOP_ITERATION_COST, Suspension, charge, current};
 use super::convert::{call_reply, push_coded_error, push_error, push_reply, raise_error, take_command};
 use super::lua::*;
 use super::registry::hex;
-use crate::commands::identity::REDIS_VERSION;
+use crate::commands::identity::reported_version;
 use crate::resp::Proto;
 
 /// The size limit for a `redis.log` message. Longer messages are truncated.
@@ -30,9 +30,9 @@ pub(super) unsafe fn push_table(l: State, kind: Kind) {
         lua_newtable(l);
         set_functions(l, &[(c"log", log)]);
         set_numbers(&[(c"LOG_DEBUG", 0), (c"LOG_VERBOSE", 1), (c"LOG_NOTICE", 2), (c"LOG_WARNING", 3)]);
-        let version = REDIS_VERSION.split('.').flat_map(str::parse::<u32>).fold(0, |version, part| version << 8 | part);
+        let version = reported_version().split('.').flat_map(str::parse::<u32>).fold(0, |high, part| high << 8 | part);
         set_numbers(&[(c"REDIS_VERSION_NUM", version)]);
-        push_bytes(l, REDIS_VERSION.as_bytes());
+        push_bytes(l, reported_version().as_bytes());
         lua_setfield(l, -2, c"REDIS_VERSION".as_ptr());
         if kind == Kind::Library {
             return;

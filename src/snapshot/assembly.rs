@@ -20,7 +20,7 @@ use super::progress::estimate_size;
 use super::{Chunk, LOCAL_WRITES, SnapshotFormat, SnapshotHeader};
 use crate::base::swarm::threshold;
 use crate::base::transit;
-use crate::commands::identity::REDIS_VERSION;
+use crate::commands::identity::RDB_REDIS_VERSION;
 use crate::rdb::frame::{Preamble, Totals, library_frame, names_frame};
 use crate::rdb::{Dialect, Header, StreamPosition, StreamWriter};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
@@ -325,7 +325,7 @@ fn rdb_head(
     let mut head = writer.header_in(
         dialect,
         &Header {
-            redis_version: REDIS_VERSION,
+            redis_version: RDB_REDIS_VERSION,
             created_s: header.unix_s,
             used_memory_bytes: header.used_memory as u64,
             position,

@@ -20,7 +20,7 @@ pub(crate) use tracking::{
 use super::Error;
 use super::error::c_string;
 use super::options::int;
-use crate::commands::identity::{Mode, REDIS_VERSION};
+use crate::commands::identity::{Mode, reported_version};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::numbers::parse_i64;
 
@@ -220,7 +220,7 @@ pub(crate) fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role
     out.bulk_str("server");
     out.bulk_str("redis");
     out.bulk_str("version");
-    out.bulk_str(REDIS_VERSION);
+    out.bulk_str(reported_version());
     out.bulk_str("proto");
     out.int(proto_number(out.proto()));
     out.bulk_str("id");

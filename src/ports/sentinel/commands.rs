@@ -10,7 +10,7 @@ use super::Session;
 use super::topology::Topology;
 use crate::acl::{self, DEFAULT_USER, Denial, Reason};
 use crate::commands::clients::{Hello, SetInfo, parse_name, write_hello};
-use crate::commands::identity::{Mode, REDIS_VERSION};
+use crate::commands::identity::{Mode, reported_version};
 use crate::commands::lookup::Commands;
 use crate::commands::{Command, Error, Outcome, introspect};
 use crate::config::Config;
@@ -191,7 +191,8 @@ impl Sentinel {
 
     fn info(&self, env: &Env, args: &Args<'_>) -> String {
         let server = format!(
-            "redis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{}\r\n",
+            "redis_version:{}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{}\r\n",
+            reported_version(),
             self.topology.own_id(),
             self.port,
             self.started.elapsed().as_secs()
