@@ -20,12 +20,26 @@ mod top;
 mod users;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
-/// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
-pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
-    let args: Vec<OsString> = args.into_iter().skip(1).collect();
-    let (command, run): (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>) = match args.first()?.to_str()? {
+type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>);
+
+/// Rewrites `basalt help [TOOL]` as `basalt [TOOL] --help`, unless `help` is a configuration file.
+pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
+    if args.get(1).is_some_and(|first| first == "help") && !Path::new("help").is_file() {
+        let topic = args.get(2).and_then(|topic| topic.to_str()).unwrap_or_default();
+        let is_checker = matches!(topic, "check-config" | "check-rdb" | "check-aof");
+        let name = [topic.to_owned(), format!("--{topic}")].into_iter().find(|name| is_checker || tool(name).is_some());
+        args.truncate(1);
+        args.extend(name.map(OsString::from));
+        args.push("--help".into());
+    }
+    args
+}
+
+fn tool(name: &str) -> Option<Tool> {
+    let tool: Tool = match name {
         "--join" => (sentinel_tools::join_command(), sentinel_tools::join),
         "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
@@ -38,6 +52,13 @@ pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode>
         "top" => (top::command(), top::run),
         _ => return None,
     };
+    Some(tool)
+}
+
+/// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
+pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+    let args: Vec<OsString> = args.into_iter().skip(1).collect();
+    let (command, run) = tool(args.first()?.to_str()?)?;
     // Avoid clap's exit code 2, which container engines reserve.
     let has_failed = match client::Options::add_arguments_to(command).try_get_matches_from(args) {
         Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).is_err(),

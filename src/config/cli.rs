@@ -10,7 +10,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{self, Path};
 
 use super::directives::Config;
-use super::error::ConfigError;
+use super::error::{ConfigError, Origin};
 use super::parse::{Reader, Review};
 use crate::types::quote::{quote, split_quoted};
 
@@ -63,7 +63,7 @@ impl Checker {
 #[derive(Debug)]
 pub enum CliError {
     Config(ConfigError),
-    /// Invalid use of `--help`, `--version` or `check-config`. Holds the message.
+    /// Invalid use of a short option, `--help`, `--version` or `check-config`. Holds the message.
     Usage(String),
 }
 
@@ -132,6 +132,9 @@ fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Resu
     };
     let is_help = |arg: &[u8]| matches!(arg, b"-h" | b"--help");
     match &args[..] {
+        [first, host, ..] if first == b"-h" && !host.starts_with(b"-") => {
+            Err(CliError::Usage(short_option_hint(first).unwrap_or_default()))
+        }
         [first, ..] if is_help(first) || first == b"-v" || first == b"--version" => help_or_version(&args),
         [first, file, parts @ ..] if first == TRIAL_OPTION.as_bytes() && !parts.is_empty() => {
             let mut config = Config::for_checks(OsStr::from_bytes(file))?;
@@ -144,10 +147,34 @@ fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Resu
             _ => Ok(Startup::CheckConfig(Box::new(reader.review(|reader| read(reader, rest, stdin))))),
         },
         _ => {
-            read(&mut reader, &args, stdin)?;
+            read(&mut reader, &args, stdin).map_err(|error| explain(error, &args))?;
             Ok(Startup::Serve(Box::new(reader.finish()?)))
         }
     }
+}
+
+/// Replaces an error in the options with advice, if they include a short option of redis-cli.
+fn explain(error: ConfigError, args: &[Vec<u8>]) -> CliError {
+    let is_in_options = matches!(&error, ConfigError::Line(line) if line.origin == Origin::CommandLine);
+    // A directive's value may start with a dash.
+    let mut candidates = (0..args.len()).filter(|&index| index == 0 || !args[index - 1].starts_with(b"--"));
+    match candidates.find_map(|index| short_option_hint(&args[index])) {
+        Some(hint) if is_in_options => CliError::Usage(hint),
+        _ => CliError::Config(error),
+    }
+}
+
+/// Names the server's counterpart of a short option of redis-cli.
+pub(super) fn short_option_hint(option: &[u8]) -> Option<String> {
+    let counterpart = match option {
+        b"-p" => "--port",
+        b"-h" => "--bind",
+        b"-a" => "--requirepass",
+        b"-s" => "--unixsocket",
+        b"-u" => "--bind and --port",
+        _ => return None,
+    };
+    Some(format!("'{}' is an option of clients. To start a server, use {counterpart}.", option.escape_ascii()))
 }
 
 /// The internal option with which `check-aof` starts a trial load. A configuration file and the parts follow it.

@@ -438,6 +438,7 @@ fn hint_for_directive(name: &str) -> Option<String> {
         // The reason has said what to do.
         Some(directive) if directive.is_absent() || ["loadmodule", "sentinel"].contains(&directive.name) => None,
         Some(directive) => Some(format!("{} takes {}", directive.name, directive.kind.allowed())),
+        None if name.len() == 2 && name.starts_with('-') => super::cli::short_option_hint(name.as_bytes()),
         None if name.contains('=') => Some("Write a space, not '=', between a directive and its value.".to_owned()),
         None => most_similar_directive(name).map(|directive| format!("Did you mean '{}'?", directive.name)),
     }

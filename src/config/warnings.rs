@@ -34,6 +34,9 @@ impl Directive {
             "locale-collate" if !compares_bytes(&config.locale_collate) => {
                 ": strings are compared by their bytes, as in the C locale."
             }
+            "metrics-console" if config.metrics_console && config.metrics_port == 0 => {
+                " without 'metrics-port': start the node with, for example, 'metrics-port 9121'."
+            }
             "cluster-slot-stats-enabled" if config.cluster_slot_stats_enabled.has("mem") => {
                 " for mem: memory is not counted per slot."
             }

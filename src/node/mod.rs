@@ -52,7 +52,7 @@ const GROWTH_MEMORY_DIVISOR: u64 = 4;
 /// Runs the process: parses the command line, loads the configuration and serves. As in redis-server, the exit code is
 /// 0 after a clean shutdown and 1 otherwise.
 pub fn main() -> ExitCode {
-    let args = process_title::take_arguments();
+    let args = admin::expand_help(process_title::take_arguments());
     if let Some(code) = admin::main(args.clone()) {
         return code;
     }

@@ -124,3 +124,12 @@ fn wrong_input_ends_the_check_with_an_error() {
     assert_eq!((code, report.len()), (1, 1002));
     assert_eq!(report[1000], "error: There are too many errors, so the rest was not read.");
 }
+
+#[test]
+fn a_console_without_a_port_gets_a_warning() {
+    let (_, report) = check(&[], &["--metrics-console", "yes"]);
+    let warning = "warning: command line:1: 'metrics-console' has no effect without 'metrics-port'";
+    assert_lines_begin(&report, &[warning, "The configuration is valid"]);
+    let (_, report) = check(&[], &["--metrics-console", "yes", "--metrics-port", "9121"]);
+    assert_lines_begin(&report, &["The configuration is valid"]);
+}

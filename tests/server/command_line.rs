@@ -4,6 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use crate::common::server::{TempDir, basalt_binary};
+use crate::common::tool;
 use crate::common::{Launch, Server, config, info_field, ok, wait_until};
 
 /// A configuration without anything that the cases below set.
@@ -129,4 +130,21 @@ fn a_password_can_come_from_the_environment() {
     assert_eq!(config(&mut conn, "masterauth"), PASSWORD);
     let (status, said) = launch().through(&["env", "-u", "WORD"]).run();
     assert!(status.code() == Some(1) && said.contains("--requirepass-env must name"), "{said}");
+}
+
+#[test]
+fn short_options_of_clients_name_the_option_of_the_server() {
+    tool::assert_fails("-p 7777", "use --port");
+    tool::assert_fails("-h 127.0.0.1", "use --bind");
+    tool::assert_fails("--hz 10 -a word", "use --requirepass");
+    tool::assert_fails("--requirepass -p --hz x", "hz takes");
+}
+
+#[test]
+fn help_is_a_subcommand() {
+    for (topic, name) in
+        [("", ""), ("nothing", ""), ("top", "top"), ("join", "--join"), ("check-config", "check-config")]
+    {
+        assert_eq!(tool::run(&format!("help {topic}")), tool::run(&format!("{name} --help")));
+    }
 }
