@@ -1,4 +1,4 @@
-//! What the long-running tools have in common on their command lines.
+//! What the tools have in common on their command lines.
 
 use std::time::Duration;
 
@@ -8,6 +8,11 @@ use crate::base::sys;
 
 pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+/// Returns the positional argument that `Options::of_node` reads.
+pub(super) fn node(help: &'static str) -> Arg {
+    Arg::new("node").value_name("HOST[:PORT]").conflicts_with_all(["url", "host", "socket"]).help(help)
 }
 
 /// Returns a tool that can be run again, with the option `--wait` after its own `args`.

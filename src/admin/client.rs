@@ -11,6 +11,7 @@ use std::{env, fmt, fs, thread};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use socket2::SockRef;
 
+use super::url::{MISPLACED, Url};
 use crate::net::tls;
 use crate::resp::reply::{self, Reply};
 use crate::resp::{auth_command, write_command};
@@ -268,6 +269,9 @@ pub(super) struct Address {
 impl Address {
     /// Parses `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
     pub(super) fn parse(text: &str, default_port: u16) -> io::Result<Address> {
+        if text.contains(['@', '/']) {
+            return Err(io::Error::other(format!("An address is HOST[:PORT]. {MISPLACED}")));
+        }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
             _ => (text, Some(default_port)),
@@ -288,8 +292,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A node's address and credentials, with the same option names as redis-cli. The password is never passed on the
-/// command line.
+/// A node's address and credentials, with the same option names as redis-cli.
 #[derive(Clone)]
 pub(crate) struct Options {
     pub host: String,
@@ -308,17 +311,20 @@ impl Options {
             Arg::new(name).long(name).value_name(value).help(help)
         };
         command.disable_help_flag(true).args([
-            long("host", "HOST", "The node's host").short('h').default_value("127.0.0.1"),
+            long("url", "URL", "The node and login: redis[s]://[[USER:]PASSWORD@]HOST[:PORT]")
+                .short('u')
+                .conflicts_with_all(["host", "socket"]),
+            long("host", "HOST[:PORT]", "The node's host").short('h').default_value("127.0.0.1"),
             long("port", "PORT", "The node's port").short('p').default_value("6379").value_parser(value_parser!(u16)),
             long("socket", "PATH", "The node's Unix socket, instead of host and port").short('s').conflicts_with("tls"),
-            long("user", "NAME", "The user to log in as").default_value("default"),
+            long("user", "NAME", "The user to log in as [default: default]"),
             long("pass-file", "FILE", "A file that contains the password [default: $REDISCLI_AUTH]"),
             long("timeout", "MS", "How long to wait for the node")
                 .default_value("3000")
                 .value_parser(value_parser!(u32).range(1..)),
             Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Use TLS"),
-            long("cacert", "FILE", "The CA certificate that verifies the node").requires("tls"),
-            long("cert", "FILE", "A certificate for this client").requires("tls").requires("key"),
+            long("cacert", "FILE", "The CA certificate that verifies the node"),
+            long("cert", "FILE", "A certificate for this client").requires("cacert").requires("key"),
             long("key", "FILE", "The private key for --cert").requires("cert"),
             Arg::new("help").long("help").action(ArgAction::Help).help("Print help"),
         ])
@@ -327,12 +333,23 @@ impl Options {
     /// Builds the options from parsed arguments and reads the files that they name.
     pub(crate) fn of(matches: &ArgMatches) -> io::Result<Options> {
         let text = |name| matches.get_one::<String>(name);
+        let port = matches.get_one::<u16>("port").copied().unwrap_or_default();
+        let Url { address, user, password, uses_tls } = match text("url") {
+            Some(url) => Url::parse(url, port)?,
+            None => {
+                let address = Address::parse(text("host").map_or("", String::as_str), port)?;
+                Url { address, user: None, password: None, uses_tls: false }
+            }
+        };
+        if (uses_tls || matches.get_flag("tls")) != text("cacert").is_some() {
+            return Err(io::Error::other("TLS needs --cacert together with --tls or a rediss:// URL"));
+        }
         let password = match text("pass-file") {
             Some(path) => {
                 let content = fs::read_to_string(path).map_err(|error| with_context(path, error))?;
                 Some(content.trim_end_matches(['\r', '\n']).into())
             }
-            None => env::var_os("REDISCLI_AUTH").map(|password| password.into_encoded_bytes()),
+            None => password.or_else(|| env::var_os("REDISCLI_AUTH").map(|password| password.into_encoded_bytes())),
         };
         let identity = text("cert").zip(text("key")).map(|(cert_file, key_file)| tls::Identity {
             cert_file: cert_file.as_ref(),
@@ -340,10 +357,10 @@ impl Options {
             passphrase: b"",
         });
         Ok(Options {
-            host: text("host").cloned().unwrap_or_default(),
-            port: matches.get_one("port").copied().unwrap_or_default(),
+            host: address.host,
+            port: address.port,
             socket: text("socket").cloned(),
-            user: text("user").cloned().unwrap_or_default(),
+            user: text("user").cloned().or(user).unwrap_or_else(|| "default".to_owned()),
             password,
             timeout: Duration::from_millis(matches.get_one::<u32>("timeout").map_or(0, |ms| (*ms).into())),
             tls: text("cacert")
@@ -351,6 +368,19 @@ impl Options {
                 .transpose()
                 .map_err(io::Error::other)?,
         })
+    }
+
+    /// Builds the options of a tool that also takes its node as the positional argument `node`.
+    pub(super) fn of_node(matches: &ArgMatches) -> io::Result<Options> {
+        let options = Options::of(matches)?;
+        match matches.get_one::<String>("node") {
+            Some(node) => Ok(options.at(&Address::parse(node, options.port)?)),
+            None => Ok(options),
+        }
+    }
+
+    pub(super) fn tcp_address(&self) -> Address {
+        Address { host: self.host.clone(), port: self.port }
     }
 
     /// Returns these options for another node.

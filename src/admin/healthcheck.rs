@@ -5,6 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
+use super::arguments;
 use super::client::{Client, Info, Options};
 use super::sample::headlines;
 use crate::resp::reply::Reply;
@@ -31,6 +32,7 @@ pub(super) fn command() -> Command {
                 .default_value("ready")
                 .help(LEVELS_HELP),
         )
+        .arg(arguments::node("The node, after the level"))
         .arg(Arg::new("service").long("service").value_name("NAME").requires("pods").help(SERVICE_HELP))
         .arg(
             Arg::new("pods")
@@ -44,7 +46,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
-    let options = Options::of(matches)?;
+    let options = Options::of_node(matches)?;
     if level == "alive" {
         check_alive(options)?;
         return writeln!(io::stdout(), "{level}");

@@ -17,6 +17,7 @@ mod progress;
 mod sample;
 pub(crate) mod sentinel_tools;
 mod top;
+mod url;
 mod users;
 
 use std::ffi::OsString;
@@ -59,6 +60,10 @@ fn tool(name: &str) -> Option<Tool> {
 pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run) = tool(args.first()?.to_str()?)?;
+    if url::is_misplaced(&args) {
+        eprintln!("{}", url::MISPLACED);
+        return Some(ExitCode::FAILURE);
+    }
     // Avoid clap's exit code 2, which container engines reserve.
     let has_failed = match client::Options::add_arguments_to(command).try_get_matches_from(args) {
         Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).is_err(),

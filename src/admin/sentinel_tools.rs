@@ -43,7 +43,7 @@ fn command(name: &'static str) -> Command {
     let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
     Command::new(name)
         .bin_name(format!("basalt --{name}"))
-        .after_help("The user, password and TLS options apply to the Sentinels. -h, -p and -s do not apply.")
+        .after_help("The login and TLS options apply to the Sentinels. -h, -p, -s and the address in -u do not.")
         .args([
             Arg::new("group").required(true).help("The group's name"),
             option("node", "BASALT_NODE", "The node, exactly as the Sentinels name it"),

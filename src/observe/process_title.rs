@@ -58,11 +58,17 @@ fn without_secrets(args: &[&[u8]]) -> Vec<Vec<u8>> {
         is_in_secret &= is_value_due || !arg.starts_with(b"--");
         let name_end = end_of_secret_name(arg);
         let kept = if is_in_secret { 0 } else { name_end.unwrap_or(arg.len()) };
+        let kept = start_of_url_login(arg).map_or(kept, |start| start.min(kept));
         is_in_secret |= name_end.is_some();
         is_value_due = name_end.is_some_and(|end| arg[end..].trim_ascii().is_empty());
         arg[..kept].iter().copied().chain((kept < arg.len()).then_some(HIDDEN)).collect()
     });
     shown.collect()
+}
+
+/// Returns the offset after `://` if `arg` is a URL with a login.
+fn start_of_url_login(arg: &[u8]) -> Option<usize> {
+    arg.windows(3).position(|bytes| bytes == b"://").filter(|_| arg.contains(&b'@')).map(|at| at + 3)
 }
 
 /// Returns the offset after the first word of `arg` that names a directive with a secret. One argument can hold a whole

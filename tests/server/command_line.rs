@@ -148,3 +148,29 @@ fn help_is_a_subcommand() {
         assert_eq!(tool::run(&format!("help {topic}")), tool::run(&format!("{name} --help")));
     }
 }
+
+#[test]
+fn tools_take_a_url_or_an_address() {
+    let server = Server::basalt(&[]);
+    let node = format!("127.0.0.1:{}", server.port);
+    for line in ["--healthcheck -h", "--healthcheck ready", "top --once"] {
+        tool::run(&format!("{line} {node}"));
+    }
+    tool::assert_fails(&format!("rebalance --wait 0 -u redis://{node}"), &node);
+    server.conn().ok("ACL SETUSER a:b on >p@/% +@all");
+    server.conn().ok("CONFIG SET requirepass word");
+    for start in ["redis://word", "redis://:word", "valkey://a%3Ab:p%40%2f%25"] {
+        tool::run(&format!("--healthcheck -u {start}@{node}/3"));
+    }
+    for (words, reason) in [
+        ("-u redis://:s3cret", "WRONGPASS"),
+        ("-u redis://:s3cret%", "-u takes"),
+        ("-u http://:s3cret", "-u takes"),
+        ("-u rediss://:s3cret", "--cacert"),
+        ("redis://:s3cret", "must follow -u"),
+        ("-h s3cret", "must follow -u"),
+    ] {
+        let said = tool::Tool::start(&format!("--healthcheck {words}@{node}")).finish(1);
+        assert!(said.contains(reason) && !said.contains("s3cret"), "{said}");
+    }
+}

@@ -22,14 +22,13 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 pub(super) use create::create;
 pub(super) use restore::restore;
 
-use super::arguments::{begin_resumable, flag, resumable};
-use super::client::{Address, Options};
+use super::arguments::{begin_resumable, flag, node, resumable};
+use super::client::Options;
 use primaries::Deployment;
 
 fn command(name: &'static str, about: &str, folder_help: &'static str) -> Command {
     let folder = Arg::new("folder").value_name("FOLDER").required(true).value_parser(value_parser!(PathBuf));
-    let node = Arg::new("node").value_name("HOST[:PORT]").conflicts_with_all(["host", "socket"]);
-    resumable(name, about, [folder.help(folder_help), node.help("Any of the nodes")])
+    resumable(name, about, [folder.help(folder_help), node("Any of the nodes")])
         .after_help("The user, password and TLS options apply to all nodes.")
 }
 
@@ -51,9 +50,6 @@ pub(super) fn restore_command() -> Command {
 
 /// Reads the arguments that both tools have.
 fn start(matches: &ArgMatches) -> io::Result<(PathBuf, Deployment)> {
-    let mut seed = Options::of(matches)?;
-    if let Some(node) = matches.get_one::<String>("node") {
-        seed = seed.at(&Address::parse(node, seed.port)?);
-    }
+    let seed = Options::of_node(matches)?;
     Ok((matches.get_one("folder").cloned().unwrap_or_default(), Deployment::new(seed, begin_resumable(matches))))
 }

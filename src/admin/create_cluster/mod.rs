@@ -29,9 +29,9 @@ pub(super) fn command() -> Command {
              formed cluster. Exits with 0 once all slots are served and all replicas are synchronised. Nodes \
              with a group line become a cluster of groups: one group may have data, and new groups are added.",
         )
-        .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
+        .after_help("The user, password and TLS options apply to all nodes. -u adds one. -h, -p and -s do not apply.")
         .args([
-            Arg::new("nodes").value_name("HOST[:PORT]").required(true).num_args(1..).help("All nodes"),
+            Arg::new("nodes").value_name("HOST[:PORT]").required_unless_present("url").num_args(1..).help("All nodes"),
             number("replicas")
                 .value_name("N")
                 .default_value("1")
@@ -55,7 +55,10 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let number = |name| matches.get_one::<u16>(name).copied().unwrap_or_default();
     let options = Options::of(matches)?;
     let addresses = matches.get_many::<String>("nodes").into_iter().flatten();
-    let addresses = addresses.map(|text| Address::parse(text, NODE_PORT)).collect::<io::Result<Vec<_>>>()?;
+    let mut addresses = addresses.map(|text| Address::parse(text, NODE_PORT)).collect::<io::Result<Vec<_>>>()?;
+    if matches.contains_id("url") && !addresses.contains(&options.tcp_address()) {
+        addresses.insert(0, options.tcp_address());
+    }
     let (count, replicas) = (addresses.len(), usize::from(number("replicas")));
     let shape = Shape { primaries: count / (replicas + 1), replicas };
     let is_divisible = count.is_multiple_of(replicas + 1) && shape.primaries <= SLOTS.into();

@@ -42,8 +42,9 @@ pub(super) fn replace_lost_flag() -> Arg {
 
 fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
     let node = Arg::new("node").value_name("CLUSTER-NODE").help("HOST[:PORT] of any node of the cluster");
-    resumable(name, about, subject.into_iter().chain([node]).map(|arg| arg.required(true)).chain(plan_flags()))
-        .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
+    let node = node.required_unless_present_any(["url", "host"]).conflicts_with("url");
+    resumable(name, about, subject.into_iter().map(|arg| arg.required(true)).chain([node]).chain(plan_flags()))
+        .after_help("The user, password and TLS options apply to all nodes. -u or -h can replace CLUSTER-NODE.")
 }
 
 pub(super) fn add_command() -> Command {
@@ -173,8 +174,10 @@ fn find_leaver(nodes: &mut Nodes, seed: &View, name: &str) -> io::Result<View> {
 }
 
 fn address(matches: &ArgMatches, name: &str) -> io::Result<String> {
-    let text = matches.get_one::<String>(name).cloned().unwrap_or_default();
-    Address::parse(&text, NODE_PORT).map(|_| text)
+    match matches.get_one::<String>(name) {
+        Some(text) => Address::parse(text, NODE_PORT).map(|_| text.clone()),
+        None => Ok(Options::of(matches)?.tcp_address().with_brackets()),
+    }
 }
 
 /// The steps that all tools share.

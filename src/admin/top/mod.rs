@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use self::screen::{Line, Style};
+use super::arguments;
 use super::client::{Client, Options, is_closed};
 use super::sample::Sampler;
 use super::sample::frame::{Frame, printable};
@@ -38,6 +39,7 @@ pub(super) fn command() -> Command {
     Command::new("top")
         .bin_name("basalt top")
         .about("Shows a node's shards, hot keys, clients, replication, memory and latency. Press q to quit.")
+        .arg(arguments::node("The node"))
         .arg(
             Arg::new("once")
                 .long("once")
@@ -47,7 +49,7 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
-    let options = Options::of(matches)?;
+    let options = Options::of_node(matches)?;
     let is_interactive = !matches.get_flag("once") && io::stdout().is_terminal() && io::stdin().is_terminal();
     if is_interactive { run_interactively(options) } else { print_once(&options) }
 }

@@ -185,6 +185,8 @@ fn the_healthcheck_speaks_tls() {
     };
     let identity = format!("--cert {} --key {}", pki.path("alice.crt"), pki.path("alice.key"));
     assert_eq!(check(&pki, &identity), Ok(()));
+    let by_url = format!("-u rediss://127.0.0.1 --cacert {} {identity}", pki.path("ca.crt"));
+    assert_eq!(crate::health::check(server.port + 1, &by_url), Ok(()));
     assert!(check(&pki, "").is_err() && check(&foreign, &identity).is_err());
 }
 
