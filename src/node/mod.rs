@@ -456,7 +456,8 @@ fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> R
     // `maxclients` is not lowered if this part of the request is refused.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
     let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILE_DESCRIPTORS };
-    let for_reserve = if config.group.is_some() { 2 * shard::limits::RESERVED_CONNECTIONS as u64 } else { 0 };
+    let has_reserve = config.group.is_some() || config.tls_port != 0;
+    let for_reserve = if has_reserve { 2 * shard::limits::RESERVED_CONNECTIONS as u64 } else { 0 };
     let limit = file_limit::raise_limit(wanted + for_bus + for_http + for_reserve);
     if limit >= wanted {
         return Ok(());

@@ -275,9 +275,9 @@ pub const MAX_PENDING_SCRIPTS: usize = 64 * 1024;
 /// Time limit for a client's TLS handshake, during which it counts towards `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 
-/// The connections that a member of a group keeps beyond `maxclients`. Each other member opens up to three at once.
+/// The connections kept beyond `maxclients`, for TLS handshakes and for members, which each open up to three at once.
 pub const RESERVED_CONNECTIONS: usize = 32;
-/// How long such a connection may take to become a link between members.
+/// How long such a connection may take to finish its handshake or become a link between members.
 pub const RESERVE_TIMEOUT_MS: u64 = 2000;
 
 /// How long the move of a connection to another shard waits for the remote peer, or for commands that visit all

@@ -316,3 +316,13 @@ fn keys_in_borrowed_tables_stay_tracked() {
         assert_eq!(reader.read().expect("an invalidation").items()[1].items()[0].text(), key);
     }
 }
+
+#[test]
+fn server_is_an_alias_of_redis() {
+    let server = crate::common::Server::basalt(&[]);
+    let mut conn = server.conn();
+    assert_eq!(conn.argv(&["EVAL", "return server.call('PING')", "0"]).text(), "PONG");
+    let library = "#!lua name=l\nserver.register_function('f', function() return server.call('PING') end)";
+    assert_eq!(conn.argv(&["FUNCTION", "LOAD", library]).text(), "l");
+    assert_eq!(conn.cmd("FCALL f 0").text(), "PONG");
+}

@@ -34,7 +34,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
             return send_to_shard(env, io, 0, Arrival { fd, ends, listener });
         }
         counters.connections_rejected += 1;
-        // As in Redis, no TLS handshake is performed just to report the error.
+        // A TLS client gets the error only through the reserve, which bounds the handshakes.
         if is_plain {
             net::refuse(fd, MAX_CLIENTS_ERROR_REPLY);
         }

@@ -1,5 +1,5 @@
-//! The reserve: connections that a member of a group accepts beyond `maxclients`, because they may come from another
-//! member.
+//! The reserve: connections accepted beyond `maxclients`, because they may come from another member of the group, or
+//! need a TLS handshake before they can receive the error.
 //!
 //! Invariants
 //! - Such a connection can only open a link between members. Any other command gets the error of `maxclients`.
@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::listeners::{LISTENER_RESERVE, LISTENER_RESERVE_TLS, LISTENER_TCP, LISTENER_TLS};
+use super::listeners::{LISTENER_RESERVE, LISTENER_RESERVE_TLS, LISTENER_TCP, uses_tls};
 use crate::acl::member;
 use crate::commands::Error;
 use crate::resp::Args;
@@ -35,11 +35,13 @@ pub(in crate::shard) fn is_link_command(client: &Client, args: &Args<'_>) -> boo
 
 /// Returns the pseudo-listener under which a connection travels to the first shard, if it may enter the reserve.
 pub(super) fn admit(env: &Env, listener: u32) -> Option<u32> {
-    let (of_members, reserved) = match env.config.group.as_ref().map(|_| env.config.replication_tls())? {
-        Some(_) => (LISTENER_TLS, LISTENER_RESERVE_TLS),
-        None => (LISTENER_TCP, LISTENER_RESERVE),
+    let has_plain_links = env.config.group.is_some() && env.config.replication_tls().is_none();
+    let reserved = match listener {
+        LISTENER_TCP if has_plain_links => LISTENER_RESERVE,
+        _ if uses_tls(listener, &env.config) => LISTENER_RESERVE_TLS,
+        _ => return None,
     };
-    let add = |count| (listener == of_members && count < RESERVED_CONNECTIONS).then_some(count + 1);
+    let add = |count: usize| (count < RESERVED_CONNECTIONS).then_some(count + 1);
     env.shared.clients.entering_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| reserved)
 }
 
@@ -68,7 +70,7 @@ impl Shard {
             let takes_error = client.traffic.received_bytes == 0 && !io.is_handshaking(socket);
             let is_counted = client.paused_by.has(PauseReason::ENDING);
             self.reserve.0.pop_front();
-            if takes_error {
+            if takes_error && !is_counted {
                 self.with_connection(socket, |shard, connection| shard.refuse_reserved(&mut connection.client));
             } else {
                 self.metrics.stats.counters.connections_rejected += u64::from(!is_counted);

@@ -50,6 +50,9 @@ impl Shard {
                 shard.metrics.stats.counters.connections_rejected += 1;
                 let text = String::from_utf8_lossy(PROTECTED_MODE_ERROR_REPLY[1..].trim_ascii_end());
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
+            } else if client.session.is_reserved() && (config.group.is_none() || config.replication_tls().is_none()) {
+                // No member connects with TLS, so the first command need not be awaited.
+                shard.refuse_reserved(client);
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
                 // If the certificate names no usable user, the client stays connected and may still use AUTH.
                 log_in_as(&mut shard.authorizer(), client, &user);

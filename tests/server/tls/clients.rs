@@ -231,3 +231,20 @@ fn connections_move_between_shards() {
         });
     }
 }
+
+#[test]
+fn a_client_beyond_maxclients_gets_the_error_after_its_handshake() {
+    let pki = Pki::new();
+    for driver in DRIVERS {
+        let server = pki.basalt(&["--io-driver", driver]);
+        let mut admin = server.conn();
+        admin.ok("CONFIG SET maxclients 1");
+        let mut silent = Conn::open(server.port + 1);
+        for version in VERSIONS {
+            let mut client = pki.connect(server.port + 1, &format!("{ALICE} {version}"));
+            assert_eq!(client.read().unwrap().text(), "ERR max number of clients reached");
+        }
+        assert!(silent.closed());
+        assert_eq!(info_number(&mut admin, "rejected_connections"), 3);
+    }
+}
