@@ -434,6 +434,9 @@ directives! {
     /// No effect: the process title is always the command line, without its passwords.
     proc_title_template: String =
         ("proc-title-template", [], Kind::TitleTemplate, "{title} {listen-addr} {server-mode}", Runtime, Process),
+    /// Redis version that HELLO, INFO and scripts report. Some clients refuse to send the commands of a later version.
+    /// It changes neither commands nor files.
+    reported_redis_version: String = ("reported-redis-version", [], Kind::Name(Name::Version), "8.8.0", Start, Process),
     /// Locale in which SORT and scripts compare strings. They always compare bytes, as the locales C, POSIX and C.UTF-8
     /// do; any other locale has no effect.
     locale_collate: String = ("locale-collate", [], Kind::Name(Name::Locale), "", Runtime, Process),

@@ -1,5 +1,5 @@
 //! Names and addresses that a node announces. They appear unquoted in `nodes.conf`, in redirections and in the log.
-//! Also the names of locales.
+//! Also the names of locales, and the reported version.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -17,13 +17,15 @@ pub enum Name {
     Ipv6,
     Label,
     Locale,
+    Version,
 }
 
 impl Name {
-    /// Validates a value. The empty string means "none" and is always valid.
+    /// Validates a value. The empty string means "none" and is valid, except as a version.
     pub fn check(self, text: &str) -> Result<(), &'static str> {
         let has_only = |signs: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte));
         match self {
+            Name::Version if !is_version(text) => Err("Invalid version"),
             _ if text.is_empty() => Ok(()),
             Name::Host if text.len() > MAX_NAME_BYTES => Err("Hostnames must be less than 256 characters"),
             Name::Host if !has_only(b"-.") => {
@@ -49,6 +51,7 @@ impl Name {
             Name::Ipv6 => "an IPv6 address",
             Name::Label => "letters, digits and -._:/",
             Name::Locale => "the name of a locale",
+            Name::Version => "x.y.z, with numbers from 0 to 255",
         }
     }
 }
@@ -58,4 +61,10 @@ fn is_locale(text: &str) -> bool {
     let language = text.split(['_', '.', '@']).next().unwrap_or_default();
     let is_code = (2..=3).contains(&language.len()) && language.bytes().all(|byte| byte.is_ascii_lowercase());
     is_code || matches!(language, "C" | "POSIX")
+}
+
+/// Returns whether the text is `x.y.z`. Lua's `REDIS_VERSION_NUM` has one byte per number.
+fn is_version(text: &str) -> bool {
+    let is_number = |part: &str| part.parse::<u8>().is_ok_and(|number| number.to_string() == part);
+    text.split('.').count() == 3 && text.split('.').all(is_number)
 }

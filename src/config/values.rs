@@ -248,6 +248,7 @@ impl Kind {
             Kind::Choice(names) => format!("one of {}", names.join(", ")),
             Kind::Choices(names) => format!("one or more of {}", names.join(", ")),
             Kind::Text => "text".to_owned(),
+            Kind::Name(Name::Version) => Name::Version.describe().to_owned(),
             Kind::Name(name) => format!("{}; empty for none", name.describe()),
             Kind::IpAddress => "an IP address; empty for none".to_owned(),
             Kind::FileName => "a file name without a path".to_owned(),

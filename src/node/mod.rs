@@ -22,6 +22,7 @@ use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
 use crate::base::{cgroup, margin, memory};
 use crate::commands::Flags;
+use crate::commands::identity::REPORTED_VERSION;
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
@@ -94,6 +95,7 @@ pub fn main() -> ExitCode {
 /// a pipe to the parent process, so that the caller can forward the error.
 fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), String> {
     daemon::ignore_signals();
+    REPORTED_VERSION.get_or_init(|| config.reported_redis_version.clone());
     let (commands, errors) = renamed_commands(&config);
     errors.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
     enter_dir(&config)?;

@@ -174,3 +174,21 @@ fn tools_take_a_url_or_an_address() {
         assert!(said.contains(reason) && !said.contains("s3cret"), "{said}");
     }
 }
+
+#[test]
+fn the_reported_version_is_set_at_the_start() {
+    for (args, version, number) in
+        [(&["--reported-redis-version", "7.2.10"][..], "7.2.10", 0x07_02_0a), (&[], "8.8.0", 0x08_08_00)]
+    {
+        let server = Server::basalt(args);
+        let mut conn = server.conn();
+        assert_eq!(info_field(&mut conn, "redis_version").unwrap(), version);
+        assert_eq!(conn.cmd("HELLO 2").items()[3].text(), version);
+        assert_eq!(conn.argv(&["EVAL", "return redis.REDIS_VERSION", "0"]).text(), version);
+        assert_eq!(conn.argv(&["EVAL", "return redis.REDIS_VERSION_NUM", "0"]).int(), number);
+        assert!(conn.cmd("CONFIG SET reported-redis-version 8.0.0").is_error());
+    }
+    for invalid in ["8.8", "8.8.0.1", "8.256.0", "8.+8.0"] {
+        tool::assert_fails(&format!("check-config --reported-redis-version {invalid}"), "Invalid version");
+    }
+}
