@@ -6,13 +6,12 @@ they agree with the tables whichever sections were renewed.
 
 import shutil
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
-from .loads import MIXED
 from .plot import Panel, plot
 from .programs import BenchError
-from .tables import Row, parse_table
+from .tables import Row, format_table, parse_table
 
 ROOT = Path(__file__).resolve().parents[2]
 LINE_WIDTH = 120
@@ -33,24 +32,22 @@ def rewrite(page: Path, name: str, text: str) -> None:
     page.write_text(f"{before}\n{text}\n\n{after}")
 
 
-def span(rows: Sequence[Row], column: str, load_prefix: str = "") -> str:
-    cells = sorted({row[column] for row in rows if row["load"].startswith(load_prefix)}, key=float)
-    return f"{cells[0]} to {cells[-1]}" if len(cells) > 1 else cells[0]
+def comparison(row: Row) -> Row:
+    """Returns a load's row of the headline, with each loss in bold."""
 
+    def ratio(column: str) -> str:
+        text = row.get(column, "")
+        is_loss = text and (float(text) < 1 if column.startswith("rate") else float(text) > 1)
+        return f"**{text}**" if is_loss else text
 
-def shortfalls(rows: Sequence[Row]) -> Iterator[str]:
-    """Yields a sentence for each kind of ratio in which a peer is ahead under some load."""
-    for column, subject, is_more_better in (
-        ("rate ratio", "in throughput", True),
-        ("rate to pogocache", "pogocache in throughput", True),
-        ("CPU ratio", "in CPU time", False),
-        ("CPU to pogocache", "pogocache in CPU time", False),
-        ("two shards: CPU ratio", "in CPU time with two active shards", False),
-    ):
-        ratios = {row["load"]: float(row[column]) for row in rows if row.get(column)}
-        cases = [f"{by:.2f} times ({load})" for load, by in ratios.items() if (by < 1 if is_more_better else by > 1)]
-        if cases:
-            yield f"**Behind {subject}:** {'; '.join(cases)}."
+    return {
+        "load": row["load"],
+        "requests/s": f"{float(row['thousand/s']) * 1000:,.0f}",
+        "rate": ratio("rate ratio"),
+        "CPU": ratio("CPU ratio"),
+        "CPU, two shards": ratio("two shards: CPU ratio"),
+        "rate, CPU to pogocache": ", ".join(filter(None, map(ratio, ("rate to pogocache", "CPU to pogocache")))),
+    }
 
 
 class Pages:
@@ -85,17 +82,16 @@ class Pages:
     def headline(self) -> str:
         quoted = "throughput", "loads", "memory", "failover"
         throughput, loads, memory, failover = map(self.table, quoted)
-        single, deep = (span(throughput, "rate ratio", f"{MIXED.name}, pipeline {depth},") for depth in (1, 16))
         key = {row["server"]: row[STRING_BYTES] for row in memory}
         killed = next(row["median, ms"] for row in failover if row["event"] == "kill -9")
-        items = [
-            f"**Throughput** of GET and SET with default settings: {single} times at pipeline 1, {deep} at pipeline 16.",
-            f"**CPU time** per request: {span(loads, 'CPU ratio')} times, over {len(loads)} loads from GET to MULTI.",
-            f"**Memory** per key beyond its data: {key['Basalt']} bytes (Redis {key['Redis']}, Valkey {key['Valkey']}).",
-            f"**Failover:** a group takes writes again {killed} ms after its primary is killed.",
-            *shortfalls(throughput + loads),
-        ]
         machines = " and on ".join(dict.fromkeys(map(self.machine, quoted)))
-        lead = f"Measured on {machines}, which also ran the load. Ratios are to the better of Redis and Valkey."
-        lines = [textwrap.fill(f"- {item}", LINE_WIDTH, subsequent_indent="  ") for item in items]
-        return "\n".join([textwrap.fill(lead, LINE_WIDTH), "", *lines])
+        lead = (
+            f"Measured on {machines}, which also ran the load. *Rate* and *CPU* time per request are ratios to the "
+            "better of Redis and Valkey, with default settings. Losses are in bold."
+        )
+        others = (
+            f"A key takes {key['Basalt']} bytes beyond its data (Redis {key['Redis']}, Valkey {key['Valkey']}). "
+            f"A group takes writes again {killed} ms after its primary is killed."
+        )
+        table = format_table([comparison(row) for row in throughput + loads])
+        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, textwrap.fill(others, LINE_WIDTH)])
