@@ -6,7 +6,7 @@
 {{- fail "A cluster needs persistence.enabled: a node without its nodes.conf cannot rejoin." }}
 {{- end }}
 {{- if and (eq .Values.mode "group-cluster") (not .Values.persistence.enabled) }}
-{{- fail "A cluster of groups needs persistence.enabled: a group that has lost all its files cannot rejoin." }}
+{{- fail "A cluster of groups needs persistence.enabled: a restart of all pods would dissolve it." }}
 {{- end }}
 {{- if and (hasSuffix "%" (toString .Values.maxmemory)) (not (dig "limits" "memory" "" (.Values.resources | default dict))) }}
 {{- fail "maxmemory is a share of resources.limits.memory. Set that limit, or give maxmemory as a size." }}
