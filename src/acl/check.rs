@@ -111,6 +111,11 @@ impl User {
         }
     }
 
+    /// Returns whether the key permissions allow reading `key` in every database.
+    pub(crate) fn may_read_everywhere(&self, key: &[u8]) -> bool {
+        self.selectors().any(|selector| selector.databases.is_none() && selector.allows_key(key, READ))
+    }
+
     pub fn may_stay_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
         self.selectors().any(|selector| match kind {
             Kind::Channel | Kind::ShardChannel => selector.allows_channel(name),

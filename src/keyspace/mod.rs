@@ -47,6 +47,7 @@ mod space;
 mod table;
 mod undo;
 mod undo_log;
+pub mod usage;
 mod view;
 
 pub use crate::types::value::{

@@ -18,6 +18,7 @@ use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
 use super::table::{EntryPlace, Table};
+use super::usage::Watch;
 use crate::base::clock::Now;
 use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::value::{Kind, ValueRef};
@@ -71,6 +72,8 @@ pub struct Keyspace {
     pub(super) stats: Stats,
     /// Collects the accesses that the miss ratio estimate samples.
     pub(super) recorder: Recorder,
+    /// The counts by prefix, while a client asks for them.
+    pub(super) usage: Option<Box<Watch>>,
     /// The database that the active expiry cycle is scanning.
     pub(super) expiry_db: usize,
     /// The log of key changes. It records only while a feature such as WATCH or keyspace notifications needs it.
@@ -111,6 +114,7 @@ impl Keyspace {
             adaptive: Adaptive::default(),
             stats: Stats::default(),
             recorder: Recorder::default(),
+            usage: None,
             expiry_db: 0,
             changes: Changes::default(),
             removals: Removals::default(),

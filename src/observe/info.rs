@@ -37,6 +37,8 @@ pub(crate) struct NodeInfo {
     pub balance: BalanceInfo,
     /// The text of the `sentinel` section, or `None` on a data node.
     pub sentinel: Option<String>,
+    /// The text of the `keysizes` section, if it was requested.
+    pub key_sizes: String,
 }
 
 /// Statistics on the rebalancing of slots between shards.
@@ -270,12 +272,14 @@ pub(crate) enum Section {
     Latencystats,
     Cluster,
     Keyspace,
+    /// Needs a pass over all keys, so only its name selects it.
+    Keysizes,
     Shards,
     Sentinel,
 }
 
 impl Section {
-    pub(crate) const ALL: [Section; 17] = [
+    pub(crate) const ALL: [Section; 18] = [
         Section::Server,
         Section::Tls,
         Section::Clients,
@@ -291,6 +295,7 @@ impl Section {
         Section::Latencystats,
         Section::Cluster,
         Section::Keyspace,
+        Section::Keysizes,
         Section::Shards,
         Section::Sentinel,
     ];
@@ -312,6 +317,7 @@ impl Section {
             Section::Latencystats => &["latencystats"],
             Section::Cluster => &["cluster"],
             Section::Keyspace => &["keyspace"],
+            Section::Keysizes => &["keysizes"],
             Section::Shards => &["shards"],
             Section::Sentinel => &["sentinel"],
         }
@@ -329,7 +335,7 @@ impl Section {
     }
 
     fn is_in_default_set(self) -> bool {
-        !matches!(self, Section::Commandstats | Section::Latencystats)
+        !matches!(self, Section::Commandstats | Section::Latencystats | Section::Keysizes)
     }
 }
 
@@ -346,7 +352,7 @@ impl Sections {
             none = false;
             let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
             if is("all") || is("everything") {
-                wanted.add(|_| true);
+                wanted.add(|section| section != Section::Keysizes);
             } else if is("default") {
                 wanted.add(Section::is_in_default_set);
             } else {

@@ -34,6 +34,7 @@ pub(super) fn section(text: &mut String, node: &NodeInfo, section: Section) {
         Section::Latencystats => latencystats(text, node),
         Section::Cluster => cluster(text, node),
         Section::Keyspace => keyspace(text, node),
+        Section::Keysizes => text.push_str(&node.key_sizes),
         Section::Shards => shards(text, node),
         Section::Sentinel => text.push_str(node.sentinel.as_deref().unwrap_or_default()),
     }

@@ -7,7 +7,7 @@ use basalt::config::table;
 use basalt::control::replication::replica::{apply, inbound, load};
 use basalt::control::{MAX_NAMES_BESIDE_SAVE, MAX_PATCH_BYTES, MAX_SYNCS_BEFORE_SAVE, group};
 use basalt::journal::log;
-use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UNDO_BYTES};
+use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UNDO_BYTES, usage};
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
 use basalt::ports::limits as ports;
@@ -588,6 +588,16 @@ fn users_and_logs() -> Table {
         .row("log of large requests", directive("commandlog-large-request-max-len"), DROPPED)
         .row("log of large replies", directive("commandlog-large-reply-max-len"), DROPPED)
         .row("keys that `HOTKEYS` counts, per shard and metric", hotkeys::MAX_KEYS, "The colder half is dropped.")
+        .row(
+            "prefixes in `MEMORY PREFIXES`; their levels; their length",
+            format!("{}; {}; {}", usage::MAX_LISTED_PREFIXES, usage::MAX_PREFIX_LEVELS, bytes(usage::MAX_PREFIX_BYTES)),
+            "Keys count under a shorter prefix.",
+        )
+        .row(
+            "its largest keys; their names",
+            format!("{}; {}", usage::MAX_LARGE_KEYS, bytes(usage::MAX_LARGE_KEY_BYTES)),
+            "The rest is left out.",
+        )
         .row("a key name in `HOTKEYS`", bytes(hotkeys::MAX_KEY_BYTES), "The name is truncated.")
 }
 

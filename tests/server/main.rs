@@ -41,3 +41,4 @@ mod slot_moves;
 mod startup;
 mod tls;
 mod top;
+mod usage;

@@ -365,6 +365,10 @@ const LATENCY: &[Command] = &[
 const MEMORY: &[Command] = &[
     memory("doctor", 2).about("4.0.0", COMPLEXITY_O1, "Explains the use of memory in words."),
     memory("malloc-stats", 2).about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Returns the statistics of the allocator."),
+    memory("prefixes", -2)
+        .flags(Flags::NOSCRIPT.or(Flags::SKIP_SLOWLOG))
+        .about("8.8.0", "O(N) where N is the number of keys.", "Returns the memory by key prefix, and the largest keys.")
+        .syntax("[STEP]"),
     memory("purge", 2)
         .about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Gives unused memory back to the system.")
         .tips(&[TIP_ALL_SHARDS, TIP_ALL_SUCCEEDED]),

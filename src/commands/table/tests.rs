@@ -97,6 +97,7 @@ const NEWER: &[&str] = &[
     "httl",
     "increx",
     "lmovem",
+    "memory|prefixes",
     "msetex",
     "saddex",
     "script|show",

@@ -78,6 +78,9 @@ impl Keyspace {
             self.adaptive.note_eviction(policy.time, db, hash, entry.clock());
         }
         self.stats.evicted += 1;
+        if let Some(usage) = &mut self.usage {
+            usage.count_eviction(entry.key());
+        }
         self.removals.note(db, entry.key());
         if self.changes.is_recording() {
             self.changes.note_evicted(db, hash, entry.key());

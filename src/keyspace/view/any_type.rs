@@ -67,7 +67,7 @@ impl KeyView<'_> {
             encoding: entry.encoding(),
             idle_ms: Policy::idle_ms(entry.clock(), now_ms),
             frequency: policy.frequency(entry.clock(), now_ms),
-            bytes: entry.heap_bytes() + TABLE_SLOT_BYTES,
+            bytes: entry.usage_bytes(),
         })
     }
 
@@ -97,6 +97,3 @@ impl KeyView<'_> {
         self.policy.kind.counts_accesses()
     }
 }
-
-/// Table overhead per entry: a pointer and a fingerprint byte.
-const TABLE_SLOT_BYTES: usize = 9;

@@ -319,6 +319,9 @@ impl KeyView<'_> {
             }
         }
         self.sample_read(hash, found);
+        if let Some(usage) = &mut self.space.usage {
+            usage.count_read(key, found.is_some());
+        }
         found
     }
 

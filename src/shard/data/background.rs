@@ -187,6 +187,7 @@ impl Shard {
         io.free_idle_mailboxes();
         self.data.maintain_eviction_policy(&self.env);
         self.data.update_miss_ratio(&self.env);
+        self.data.keyspace.maintain_usage(self.env.now.steady_ms);
         self.data.maintain_memory(&self.env);
         if self.env.id == 0 {
             retired::sweep();

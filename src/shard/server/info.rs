@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::session::mode;
-use super::{replication, sentinel};
+use super::{replication, sentinel, usage};
 use crate::base::{clock, memory, sys};
 use crate::commands::Error;
 use crate::commands::identity::Mode;
@@ -43,7 +43,7 @@ enum Reporters {
 impl Reporters {
     fn of(section: Section) -> Reporters {
         match section {
-            Section::Server | Section::Replication | Section::Cluster => Reporters::Own,
+            Section::Server | Section::Replication | Section::Cluster | Section::Keysizes => Reporters::Own,
             Section::Clients | Section::Keyspace => Reporters::Live,
             _ => Reporters::All,
         }
@@ -129,6 +129,8 @@ async fn render(call: &TaskCall, sections: &Sections) -> Result<String, Error> {
     .await?;
     if node.server.mode == Mode::Sentinel {
         node.sentinel = Some(sentinel::info(call).await?);
+    } else if sections.has(Section::Keysizes) {
+        node.key_sizes = usage::key_sizes(call).await?;
     }
     Ok(info::render(&node, sections))
 }
@@ -350,6 +352,7 @@ fn node_info(
         },
         shards: reports.iter().map(shard_info).collect(),
         sentinel: None,
+        key_sizes: String::new(),
         stats,
     }
 }

@@ -31,6 +31,7 @@ mod shutdown;
 mod slot_stats;
 mod sort;
 mod tracking;
+mod usage;
 
 pub(super) use client_info::{describe, describe_connection};
 pub(super) use config::may_debug;
@@ -180,6 +181,10 @@ impl Shard {
             Server::SlowLog => self.start_call(client, id, args, move |call| logs::slowlog(call, id)),
             Server::CommandLog => self.start_call(client, id, args, move |call| logs::commandlog(call, id)),
             Server::HotKeys => self.start_call(client, id, args, move |call| hotkeys::hotkeys(call, id)),
+            Server::Memory if args.is(1, "prefixes") => {
+                let user = client.session.user().cloned();
+                self.start_call(client, id, args, move |call| usage::prefixes(call, user))
+            }
             Server::Memory => self.start_call(client, id, args, move |call| info::memory(call, id)),
             Server::Psync => replication::psync(&mut self.clients, client, args),
             Server::Failover => self.start_call(client, id, args, replication::failover),

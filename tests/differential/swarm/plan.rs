@@ -28,6 +28,8 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("LARGE_BATCH_BYTES", 100),
     ("LARGE_FROM_BYTES", 100),
     ("MAX_COPIED_BYTES", 1000),
+    ("SEGMENTS_PER_SLICE", 1),
+    ("STEP_WORK_US", 10),
     ("MAX_COPY_BYTES", 2000),
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
     ("MAX_ELEMENTS_PER_STEP", 1),
