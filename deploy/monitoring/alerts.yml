@@ -17,7 +17,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} uses over 90 % of core {{ $labels.core }}"}
       - alert: BasaltSlowCommands
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|cluster.info|latency.*|slowlog.*"}[5m]))) > 0.01
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|cluster.info|latency.*|slowlog.*|memory.prefixes"}[5m]))) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} takes over 10 ms for 1 % of its commands"}
@@ -36,6 +36,26 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} rejects connections"}
+      - alert: BasaltRefusesCommands
+        expr: rate(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|READONLY|NOQUORUM|CLUSTERDOWN|BUSY"}[1m]) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} refuses commands with {{ $labels.err }}"}
+      - alert: BasaltClosesClients
+        expr: increase(redis_evicted_clients_total[5m]) + increase(redis_client_output_buffer_limit_disconnections_total[5m]) + increase(redis_client_query_buffer_limit_disconnections_total[5m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} closes clients for the size of their buffers"}
+      - alert: BasaltWritersWait
+        expr: rate(basalt_write_wait_seconds_total[5m]) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} makes writers wait for the {{ $labels.reason }}"}
+      - alert: BasaltRewriteFailed
+        expr: redis_aof_last_bgrewrite_status == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} could not rewrite its append-only file"}
       - alert: BasaltSnapshotFailed
         expr: redis_rdb_last_bgsave_status == 0
         for: 1m
@@ -57,6 +77,11 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no link to its primary, or is still catching up"}
+      - alert: BasaltReplicaLost
+        expr: (max_over_time(redis_connected_slaves[1h]) - redis_connected_slaves and on (job, instance) redis_instance_info{role="master"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has fewer replicas than within the last hour"}
       - alert: BasaltReplicaLags
         expr: redis_connected_slave_lag_seconds{slave_state="online"} > 10
         for: 2m

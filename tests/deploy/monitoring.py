@@ -135,6 +135,7 @@ with tempfile.TemporaryDirectory() as folder:
     work = Path(folder)
     try:
         primary = start_nodes()
+        run(cli(REPLICA, "set refused 1"), check=False)
         start_prometheus()
         check_format()
         check_queries("alerts.yml without thresholds", re.findall(r"expr: (.*) (?:==|<|>) \S+\n", (FILES / "alerts.yml").read_text()))

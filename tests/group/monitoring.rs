@@ -47,7 +47,7 @@ fn the_tools_follow_a_group_through_the_loss_of_its_quorum() {
     assert_shows(&tool(&group[replicas[0]], "--healthcheck primary").unwrap_err(), &["not a primary", "state ok"]);
     assert_shows(&get(&group[primary], "/metrics"), &["\nbasalt_group_has_quorum{group_name=\"g\"} 1\n"]);
 
-    // The console's SCAN waits for this write, until the primary gives up and closes all its clients.
+    // The console answers while this write waits, and when the primary gives up and closes all its clients.
     let mut writer = group[primary].conn();
     writer.ok("SET committed 1");
     replicas.iter().for_each(|&replica| group[replica].kill());
@@ -56,7 +56,11 @@ fn the_tools_follow_a_group_through_the_loss_of_its_quorum() {
         let info = group[primary].try_info();
         info.is_ok_and(|info| info.number("group_commit_lag_bytes") > 0 || info.number("group_has_quorum") == 0)
     });
-    assert_shows(&get(&group[primary], "/console.json"), &["200 OK", "quorum no", "\"Members\"", "\"down\""]);
+    wait_until("the console shows the lost members", || {
+        let page = get(&group[primary], "/console.json");
+        assert_shows(&page, &["200 OK", "\"Members\""]);
+        page.contains("quorum no") && page.contains("\"down\"")
+    });
 
     let (survivor, lost) = (&group[primary], &group[replicas[0]].address);
     assert_eq!(tool(survivor, "--healthcheck alive").as_deref(), Ok("alive\n"));

@@ -157,7 +157,8 @@ fn a_client_cannot_spoil_metrics_or_console() {
     conn.argv(&["SET", &long, "1"]);
     conn.argv(&["CLIENT", "SETNAME", &long]);
     let response = get(&server, "/console.json", "");
-    assert_eq!(response.matches("The reply is too long").count(), 2, "{response}");
+    assert_eq!(response.matches("The reply is too long").count(), 1, "{response}");
+    assert!(response.contains("xxx…"), "the largest key in {response}");
 }
 
 #[test]

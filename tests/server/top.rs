@@ -32,7 +32,7 @@ fn a_plain_frame_escapes_keys_and_keeps_the_operators_hot_keys() {
     conn.ok("HOTKEYS STOP");
     let report = conn.cmd("HOTKEYS GET");
     let text = frame(&mut top(&server));
-    for part in [r"\x1b[2J{a}", "15495", "100.0 %", "manual run", "\nhash ", "shop 127.0.0.1", "this node"] {
+    for part in [r"\x1b[2J{a}", "(other keys)", "100.0 %", "manual run", " hash ", "shop 127.0.0.1", "this node"] {
         assert!(text.contains(part), "{part} in {text}");
     }
     assert!(!text.contains('\x1b'));
@@ -44,11 +44,28 @@ fn a_forbidden_command_costs_only_its_panel() {
     let server = Server::basalt(&[]);
     server.conn().ok("ACL SETUSER viewer on >secret +info");
     let text = frame(top(&server).args(["--user", "viewer"]).env("REDISCLI_AUTH", "secret"));
-    assert_eq!(text.matches("NOPERM").count(), 7, "four tables and three charts in {text}");
+    assert_eq!(text.matches("NOPERM").count(), 9, "six tables and three charts in {text}");
     assert!(text.contains("this node"), "{text}");
     server.conn().ok("CONFIG SET requirepass secret");
     let refused = top(&server).output().unwrap();
     assert!(!refused.status.success() && refused.stderr.starts_with(b"NOAUTH"), "{refused:?}");
+}
+
+#[test]
+fn refused_writes_are_shown_with_the_key_and_the_client_that_cause_them() {
+    let server = Server::basalt(&[]);
+    let mut conn = server.conn();
+    conn.ok("CLIENT SETNAME importer");
+    conn.ok("CONFIG SET slowlog-log-slower-than 0");
+    conn.ok("SETRANGE export:all 20000000 x");
+    conn.ok("CONFIG SET slowlog-log-slower-than -1 maxmemory 10mb");
+    let mut child = top(&server).stdout(Stdio::piped()).spawn().unwrap();
+    wait_until("top ends", || conn.cmd("SET k v").is_error() && child.try_wait().unwrap().is_some());
+    let text = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+    for part in ["refused with OOM", "Raise maxmemory", "\nexport:* ", "\nexport:all ", "\nset "] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    assert!(text.lines().any(|line| line.contains("SETRANGE") && line.contains("importer")), "{text}");
 }
 
 #[test]

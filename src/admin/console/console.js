@@ -23,16 +23,17 @@ function path(className, steps) {
   return made;
 }
 
-const scaled = (units) => (number) => {
-  const unit = Math.min(Math.floor(Math.log10(Math.max(number, 1)) / 3), units.length - 1);
-  return Number((number / 1000 ** unit).toPrecision(3)) + units[unit];
+const scaled = (units, step = 1000) => (number) => {
+  const unit = Math.min(Math.floor(Math.log10(Math.max(number, 1)) / Math.log10(step)), units.length - 1);
+  return Number((number / step ** unit).toPrecision(3)) + units[unit];
 };
 const count = scaled(["", " k", " M"]);
 const microseconds = scaled([" µs", " ms", " s"]);
+const bytes = scaled([" B", " KiB", " MiB", " GiB", " TiB"], 1024);
 
 // A scale has evenly spaced ticks, and maps a value to a position between 0 and 1.
-function linear(most) {
-  const power = 10 ** Math.floor(Math.log10(Math.max(most, 10)));
+function linear(most, unit = 1) {
+  const power = unit * 10 ** Math.floor(Math.log10(Math.max(most / unit, 10)));
   const top = power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= most);
   return { ticks: [0, top / 2, top], place: (value) => value / top };
 }
@@ -43,7 +44,7 @@ function logarithmic(most) {
   return { ticks, place: (value) => Math.log10(Math.max(value, 1)) / decades };
 }
 
-function drawChart(id, { names, valuesOf, scaleFor, format, problem }) {
+function drawChart(id, { names, valuesOf, scaleFor, format, problem, filled }) {
   const points = frame.history;
   const svg = find(`${id} svg`);
   const { width, height } = svg.getBoundingClientRect();
@@ -59,7 +60,7 @@ function drawChart(id, { names, valuesOf, scaleFor, format, problem }) {
   }).join("");
 
   svg.replaceChildren(path("grid", scale.ticks.map((tick) => `M0 ${Math.round(y(tick)) + 0.5}H${width}`).join("")));
-  if (names.length === 1 && points.length) svg.append(path("area", `${line(0)}V${height}H${x(points[0])}z`));
+  if (filled && points.length) svg.append(path("area", `${line(0)}V${height}H${x(points[0])}z`));
   svg.append(...names.map((_, series) => path(`series${series}`, line(series))).reverse());
   const chosen = points.find((point) => x(point) >= (pointer ?? 1) * width);
   if (chosen && pointer !== null) svg.append(path("cursor", `M${x(chosen)} 0V${height}`));
@@ -74,7 +75,26 @@ function drawChart(id, { names, valuesOf, scaleFor, format, problem }) {
 
 function drawCharts() {
   if (!frame) return;
-  drawChart("#operations", { names: ["all cores"], valuesOf: (point) => [point.ops], scaleFor: linear, format: count });
+  drawChart("#operations", {
+    names: ["operations", "errors"],
+    valuesOf: (point) => [point.ops, point.errors],
+    scaleFor: linear,
+    format: count,
+    filled: true,
+  });
+  drawChart("#memory", {
+    names: ["used"],
+    valuesOf: (point) => [point.memory],
+    scaleFor: (most) => linear(most, 2 ** 20),
+    format: bytes,
+    filled: true,
+  });
+  drawChart("#hit-rate", {
+    names: ["hits"],
+    valuesOf: (point) => (point.hitRate === null ? null : [100 * point.hitRate]),
+    scaleFor: () => linear(100),
+    format: scaled([" %"]),
+  });
   drawChart("#latency", {
     names: ["p50 ≤", "p99 ≤", "p99.9 ≤"],
     valuesOf: (point) => point.us,
@@ -127,6 +147,8 @@ function drawHeadline(id, headline) {
 function draw() {
   find("#facts").textContent = frame.facts.join(" · ");
   find("main").hidden = !frame.panels.length;
+  find("#banner").hidden = !frame.problems.length;
+  find("#banner").replaceChildren(...frame.problems.map(({ text, remedy }) => element("p", "", element("strong", "", text), " ", remedy)));
   drawHeadline("#cluster", frame.cluster);
   drawHeadline("#group", frame.group);
   find("#figures").replaceChildren(...frame.figures.map(figure));
@@ -173,7 +195,7 @@ async function update() {
   } catch (error) {
     return showState("Lost", `No figures from the node (${error.message}). Reconnecting…`);
   }
-  showState("Live");
+  showState(frame.problems.length || frame.group?.alarming || frame.cluster?.alarming ? "Problem" : "Live");
   draw();
 }
 

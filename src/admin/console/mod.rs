@@ -61,7 +61,16 @@ impl Console {
 
 fn to_json(frame: &Frame) -> Value {
     let figure = |figure: &Stat| json!({"label": figure.label, "value": figure.value, "detail": figure.detail});
-    let point = |point: &Point| json!({"ms": point.unix_ms, "ops": point.operations.round(), "us": point.latency_us});
+    let point = |point: &Point| {
+        json!({
+            "ms": point.unix_ms,
+            "ops": point.operations.round(),
+            "errors": point.errors.round(),
+            "us": point.latency_us,
+            "memory": point.memory_bytes,
+            "hitRate": point.hit_rate,
+        })
+    };
     let row = |row: &Row| json!({"cells": row.cells, "bar": row.bar, "depth": row.depth, "alarming": row.is_alarming});
     let panel = |(topic, panel): &(Topic, Panel)| {
         let rows: Value = panel.rows.iter().map(row).collect();
@@ -70,6 +79,7 @@ fn to_json(frame: &Frame) -> Value {
     let headline = |line: &Headline| json!({"text": line.text, "problem": line.problem, "alarming": line.is_alarming});
     json!({
         "facts": frame.summary,
+        "problems": frame.problems.iter().map(|it| json!({"text": it.text, "remedy": it.remedy})).collect::<Value>(),
         "group": frame.group.as_ref().map(headline),
         "cluster": frame.cluster.as_ref().map(headline),
         "figures": frame.stats.iter().map(figure).collect::<Value>(),

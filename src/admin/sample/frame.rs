@@ -10,6 +10,7 @@ const MAX_TEXT_BYTES: usize = 120;
 pub(crate) struct Frame {
     /// The node's role, port, version and uptime, as texts for the header line.
     pub summary: Vec<String>,
+    pub problems: Vec<Problem>,
     /// The state of the group, if the node is a member.
     pub group: Option<Headline>,
     /// The state of the cluster, if its shards are groups.
@@ -31,6 +32,12 @@ pub(crate) struct Headline {
 }
 
 #[derive(Clone)]
+pub(crate) struct Problem {
+    pub text: String,
+    pub remedy: &'static str,
+}
+
+#[derive(Clone)]
 pub(crate) struct Stat {
     pub label: &'static str,
     pub value: String,
@@ -42,6 +49,10 @@ pub(crate) struct Point {
     /// The time of the sample on the node's clock.
     pub unix_ms: u64,
     pub operations: f64,
+    pub errors: f64,
+    pub memory_bytes: f64,
+    /// `None` if no key was read.
+    pub hit_rate: Option<f64>,
     /// The upper bounds of the p50, p99 and p99.9 latencies in microseconds, or `None` if no command ran.
     pub latency_us: Option<[u64; 3]>,
 }
@@ -54,7 +65,9 @@ pub(crate) enum Topic {
     Shards,
     Replication,
     HotKeys,
-    HotSlots,
+    Prefixes,
+    LargestKeys,
+    Commands,
     Memory,
     Clients,
     Slow,
@@ -69,7 +82,9 @@ impl Topic {
             Topic::Shards => "Cores",
             Topic::Replication => "Replication",
             Topic::HotKeys => "Hot keys",
-            Topic::HotSlots => "Hot slots",
+            Topic::Prefixes => "Memory by prefix",
+Topic::LargestKeys => "Largest keys",
+Topic::Commands => "Time by command",
             Topic::Memory => "Memory by type",
             Topic::Clients => "Clients",
             Topic::Slow => "Slow commands",
@@ -85,10 +100,12 @@ impl Topic {
             Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
             Topic::Replication => &["Node", "State", "Unacked", "Last seen"],
             Topic::HotKeys => &["Key", "Core", "Share"],
-            Topic::HotSlots => &["Slot", "Core", "Share"],
-            Topic::Memory => &["Type", "Keys", "Est. size"],
+            Topic::Prefixes => &["Prefix", "Keys", "No TTL", "Evicted/s", "Reads/s", "Hit rate", "Size"],
+Topic::LargestKeys => &["Key", "DB", "Type", "Size"],
+Topic::Commands => &["Command", "Errors/s", "Calls/s", "Mean", "Time/s"],
+            Topic::Memory => &["Type", "Keys", "Size"],
             Topic::Clients => &["Client", "Last", "Memory", "Ops/s"],
-            Topic::Slow => &["Command", "Ago", "Took"],
+            Topic::Slow => &["Command", "Ago", "Client", "Took"],
         }
     }
 }

@@ -1,9 +1,7 @@
-//! Hot keys and their hash slots, measured with short HOTKEYS runs.
+//! Hot keys, measured with short HOTKEYS runs.
 //!
 //! These runs use the BACKGROUND option, so a run that an operator starts takes priority. While an operator's run or
-//! its result exists, the console's panels show that run.
-
-use std::collections::BTreeMap;
+//! its result exists, the console's panel shows that run.
 
 use super::frame::{Panel, Row, age, percent, printable, share};
 use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
@@ -19,20 +17,20 @@ const TARGET_SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
 pub(super) struct HotKeySampler {
-    /// The hot key panel and the hot slot panel, or `None` until the first HOTKEYS result.
-    panels: Option<[Panel; 2]>,
-    /// Whether the panels show the latest result, so that no query is needed until the next scheduled HOTKEYS run.
+    /// `None` until the first HOTKEYS result.
+    panel: Option<Panel>,
+    /// Whether the panel shows the latest result, so that no query is needed until the next scheduled HOTKEYS run.
     is_up_to_date: bool,
     /// Whether this sampler has started a HOTKEYS run and not yet read its result.
     has_started: bool,
 }
 
 impl HotKeySampler {
-    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot, turn: u64) -> Result<[Panel; 2], Failure> {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot, turn: u64) -> Result<Panel, Failure> {
         if !self.is_up_to_date || turn.is_multiple_of(SAMPLES_PER_RUN) {
             self.refresh(client, now)?;
         }
-        Ok(self.panels.clone().unwrap_or_else(|| ["Measuring…"; 2].map(Panel::with_note)))
+        Ok(self.panel.clone().unwrap_or_else(|| Panel::with_note("Measuring…")))
     }
 
     fn refresh(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
@@ -50,7 +48,7 @@ impl HotKeySampler {
         } else {
             "sampled".to_owned()
         };
-        self.panels = Some(panels(report, now, &origin));
+        self.panel = Some(panel(report, now, &origin));
         (self.is_up_to_date, self.has_started) = (true, false);
         Ok(())
     }
@@ -66,33 +64,19 @@ impl HotKeySampler {
     }
 }
 
-fn panels(report: &Reply, now: &InfoSnapshot, origin: &str) -> [Panel; 2] {
+fn panel(report: &Reply, now: &InfoSnapshot, origin: &str) -> Panel {
     let (metric, ranking, total) = match entry(report, "by-cpu-time-us") {
         Reply::Null => ("traffic", entry(report, "by-net-bytes"), "net-bytes-all-commands-all-slots"),
         ranking => ("command time", ranking, "all-commands-all-slots-us"),
     };
     let keys: Vec<(&[u8], f64)> = pairs(ranking).map(|(key, weight)| (bulk(key), number(weight))).collect();
-    if keys.is_empty() {
-        return [&format!("No key was used ({origin})"); 2].map(Panel::with_note);
-    }
-    // Rows show Redis's slot, but the shard follows from the slot in which the sampled node keeps the key.
+    let Some(&(_, max_weight)) = keys.first() else { return Panel::with_note(format!("No key was used ({origin})")) };
     let tags = ImplicitTags::new(now.text("implicit_tags").split_whitespace().map(String::from).collect());
-    let slot_of = |key: &[u8]| tags.slot_of(key).unwrap_or_else(|| cluster_slot_of(key));
-    let mut slots = BTreeMap::<(u16, u16), f64>::new();
-    for (key, weight) in &keys {
-        *slots.entry((cluster_slot_of(key), slot_of(key))).or_default() += weight;
-    }
     let sampled = number(entry(report, total)) / number(entry(report, "sample-ratio"));
-    let total = sampled.max(slots.values().sum());
-    let ranked = |note, mut all: Vec<(String, u16, f64)>| {
-        all.sort_by(|a, b| b.2.total_cmp(&a.2));
-        let max_weight = all.first().map_or(0.0, |first| first.2);
-        let row = |(name, slot, weight)| {
-            Row::new([name, now.shard_of(slot), percent(share(weight, total))]).with_bar(weight, max_weight)
-        };
-        Panel { note, rows: all.into_iter().take(MAX_ROWS).map(row).collect() }
+    let total = sampled.max(keys.iter().map(|(_, weight)| weight).sum());
+    let row = |&(key, weight): &(&[u8], f64)| {
+        let shard = now.shard_of(tags.slot_of(key).unwrap_or_else(|| cluster_slot_of(key)));
+        Row::new([printable(key), shard, percent(share(weight, total))]).with_bar(weight, max_weight)
     };
-    let by_key = keys.iter().map(|&(key, weight)| (printable(key), slot_of(key), weight)).collect();
-    let by_slot = slots.into_iter().map(|((shown, slot), weight)| (shown.to_string(), slot, weight)).collect();
-    [ranked(format!("{origin}, by {metric}"), by_key), ranked("sums of the hottest keys".into(), by_slot)]
+    Panel { note: format!("{origin}, by {metric}"), rows: keys.iter().take(MAX_ROWS).map(row).collect() }
 }

@@ -2,22 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Client, Failure, entry, number, pairs, query};
+use super::{Client, Failure, OWN_COMMANDS, entry, number, pairs, query};
 
 const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
-/// The sampler's own commands. They are excluded because they would dominate tail latency on a quiet node.
-const EXCLUDED_COMMANDS: [&str; 10] = [
-    "info",
-    "latency|histogram",
-    "slowlog|get",
-    "hotkeys|get",
-    "hotkeys|start",
-    "client|list",
-    "memory|usage",
-    "scan",
-    "auth",
-    "hello",
-];
 
 /// Call counts, keyed by the bucket's upper bound in microseconds.
 type Buckets = BTreeMap<u64, f64>;
@@ -33,7 +20,7 @@ impl Latency {
         let commands = query(client, &["LATENCY", "HISTOGRAM"])?;
         let now = self.before.insert(Buckets::new());
         for (_, command) in
-            pairs(&commands).filter(|(name, _)| !EXCLUDED_COMMANDS.contains(&name.text().unwrap_or_default()))
+            pairs(&commands).filter(|(name, _)| !OWN_COMMANDS.contains(&name.text().unwrap_or_default()))
         {
             let mut below = 0.0;
             for (edge, cumulative) in pairs(entry(command, "histogram_usec")) {

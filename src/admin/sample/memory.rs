@@ -1,100 +1,65 @@
-//! Estimates memory use per data type in the database with the most keys.
-//!
-//! Each sample scans the same SCAN page once per type and measures a few keys of each type. TYPE is avoided because it
-//! counts as a keyspace hit, and RANDOMKEY because it locks all shards. The estimate is likely to miss a few large keys
-//! among many small ones.
+//! The panels that come from MEMORY PREFIXES: the memory by prefix and by type, and the largest keys.
 
-use std::collections::VecDeque;
+use super::frame::{Panel, Row, bytes, count, percent, printable, share};
+use super::node::format_or_dash;
+use super::{MAX_ROWS, Reply, bulk, entry, items, number};
 
-use super::frame::{Panel, Row, bytes, count};
-use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
-use crate::types::Kind;
+pub(super) const COMMAND: [&str; 3] = ["MEMORY", "PREFIXES", "STEP"];
+/// A prefix with this share of the reads is shown however small it is.
+const BUSY_SHARE: f64 = 0.1;
 
-pub(super) const KEYS_PER_SCAN_PAGE: &str = "200";
-/// The maximum number of keys measured with MEMORY USAGE per data type and SCAN page.
-const MAX_MEASURED_KEYS_PER_TYPE: usize = 6;
-/// The number of recent SCAN pages that the estimate uses.
-const MAX_PAGES: usize = 24;
-
-#[derive(Clone, Copy, Default)]
-struct Usage {
-    keys: f64,
-    bytes: f64,
-}
-
-#[derive(Default)]
-pub(super) struct Memory {
-    database: u32,
-    cursor: u64,
-    /// The key count and memory usage per data type for each recent SCAN page, newest page first.
-    pages: VecDeque<[Usage; Kind::ALL.len()]>,
-}
-
-impl Memory {
-    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<Panel, Failure> {
-        let Some((database, keys)) = now.databases().max_by(|a, b| a.1.total_cmp(&b.1)) else {
-            *self = Memory::default();
-            return Ok(Panel::with_note("No keys"));
+/// Returns the panels of the prefixes, the largest keys and the types.
+pub(super) fn panels(report: &Reply) -> [Panel; 3] {
+    let [prefixes, largest, types] = ["prefixes", "largest-keys", "types"].map(|name| items(entry(report, name)));
+    let (total, all_reads): (f64, f64) = (types.iter().map(size).sum(), prefixes.iter().map(reads).sum());
+    let panel = |rows: Vec<Row>| {
+        let note = match figure(report, "scanned-share") {
+            scanned if scanned < 1.0 => format!("from {} of the keys so far", percent(scanned)),
+            _ if types.is_empty() => "No keys".into(),
+            _ if rows.is_empty() => "This user may not read them".into(),
+            _ => format!("of {} in keys", bytes(total)),
         };
-        if database != 0 || self.database != 0 {
-            query(client, &["SELECT", &database.to_string()])?;
-        }
-        if database != self.database {
-            *self = Memory { database, ..Memory::default() };
-        }
-        if now.text("redis_mode") == "cluster" && now.text("role") == "slave" {
-            query(client, &["READONLY"])?;
-        }
-        self.read_page(client)?;
-        Ok(self.estimate(keys))
-    }
-
-    fn read_page(&mut self, client: &mut Client) -> Result<(), Failure> {
-        let cursor = std::mem::take(&mut self.cursor).to_string();
-        let mut page = [Usage::default(); Kind::ALL.len()];
-        for (name, usage) in Kind::ALL.map(Kind::name).into_iter().zip(&mut page) {
-            if let [next, keys] = items(&query(client, &["SCAN", &cursor, "COUNT", KEYS_PER_SCAN_PAGE, "TYPE", name])?)
-            {
-                self.cursor = next.text().and_then(|next| next.parse().ok()).unwrap_or_default();
-                *usage = measure(client, items(keys))?;
-            }
-        }
-        self.pages.truncate(MAX_PAGES - 1);
-        self.pages.push_front(page);
-        Ok(())
-    }
-
-    fn estimate(&self, keys: f64) -> Panel {
-        let mut types = Kind::ALL.map(|kind| (kind.name(), Usage::default()));
-        let (mut seen, mut total) = (0.0, 0.0);
-        for page in &self.pages {
-            for ((_, sum), usage) in types.iter_mut().zip(page) {
-                *sum = Usage { keys: sum.keys + usage.keys, bytes: sum.bytes + usage.bytes };
-                (seen, total) = (seen + usage.keys, total + usage.bytes);
-            }
-            // The scan has wrapped around, so older pages repeat the same keys.
-            if seen >= keys {
-                break;
-            }
-        }
-        types.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes));
-        let row = |(name, sum): (&str, Usage)| {
-            let cells = [name.into(), count(sum.keys * keys / seen), bytes(sum.bytes * keys / seen)];
-            Row::new(cells).with_bar(sum.bytes, total)
-        };
-        let rows = types.into_iter().filter(|(_, sum)| sum.keys > 0.0).map(row).collect();
-        Panel { note: format!("estimate from {} keys of db {}", seen.min(keys), self.database), rows }
-    }
+        Panel { note, rows }
+    };
+    let key = |key: &Reply| {
+        let cells = [name(key), count(figure(key, "db")), printable(bulk(entry(key, "type"))), bytes(size(key))];
+        Row::new(cells).with_bar(size(key), total)
+    };
+    let kind = |kind: &Reply| Row::new([name(kind), count(figure(kind, "keys")), bytes(size(kind))]).with_bar(size(kind), total);
+    let shown = prefixes.iter().enumerate().filter(|(rank, it)| *rank < MAX_ROWS || reads(it) > all_reads * BUSY_SHARE);
+    [
+        panel(shown.map(|(_, prefix)| prefix_row(prefix).with_bar(size(prefix), total)).collect()),
+        panel(largest.iter().take(MAX_ROWS).map(key).collect()),
+        panel(types.iter().map(kind).collect()),
+    ]
 }
 
-fn measure(client: &mut Client, keys: &[Reply]) -> Result<Usage, Failure> {
-    let (mut measured, mut sum) = (0.0_f64, 0.0);
-    for key in keys.iter().take(MAX_MEASURED_KEYS_PER_TYPE) {
-        // The key may have been deleted since the scan.
-        if let Reply::Int(size) = query(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
-            (measured, sum) = (measured + 1.0, sum + size as f64);
-        }
-    }
-    let keys = keys.len() as f64;
-    Ok(Usage { keys, bytes: keys * sum / measured.max(1.0) })
+fn prefix_row(prefix: &Reply) -> Row {
+    let ratio = |part, whole: f64| format_or_dash((whole > 0.0).then(|| share(figure(prefix, part), whole)), percent);
+    let (text, keys) = (name(prefix), figure(prefix, "keys"));
+    Row::new([
+        if text.is_empty() { "(other keys)".into() } else { text + "*" },
+        count(keys),
+        ratio("keys-without-ttl", keys),
+        count(figure(prefix, "evictions-per-second")),
+        count(reads(prefix)),
+        ratio("hits-per-second", reads(prefix)),
+        bytes(size(prefix)),
+    ])
+}
+
+fn figure(row: &Reply, name: &str) -> f64 {
+    number(entry(row, name))
+}
+
+fn name(row: &Reply) -> String {
+    printable(bulk(entry(row, "name")))
+}
+
+fn size(row: &Reply) -> f64 {
+    figure(row, "bytes")
+}
+
+fn reads(row: &Reply) -> f64 {
+    figure(row, "hits-per-second") + figure(row, "misses-per-second")
 }

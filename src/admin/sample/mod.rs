@@ -8,12 +8,14 @@
 
 mod clients;
 mod cluster_groups;
+mod commands;
 pub(super) mod frame;
 mod group;
 mod hot;
 mod latency;
 mod memory;
 mod node;
+mod problems;
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -25,6 +27,8 @@ use crate::resp::reply::Reply;
 
 /// The maximum number of rows in a ranked table, such as the hot keys or the busiest clients.
 const MAX_ROWS: usize = 8;
+/// The length at which the client of a slow command is truncated.
+const MAX_CLIENT_BYTES: usize = 24;
 /// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
 /// The sampling interval grows by one second for each group of this many shards. Large nodes are sampled less often
@@ -33,12 +37,13 @@ const SHARDS_PER_INTERVAL_SECOND: usize = 4;
 /// The sampler discards its state after this number of intervals without a sample. Otherwise it would show rates
 /// averaged over the whole gap as if they were current.
 const MAX_MISSED_SAMPLES: u32 = 15;
-/// The number of samples between refreshes of the client and memory panels.
+/// The number of samples between refreshes of the panel of clients.
 const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
 /// Reads more entries than [`MAX_ROWS`], because the sampler's own are left out.
 const SLOWLOG_COMMAND: [&str; 3] = ["SLOWLOG", "GET", "64"];
-const INFO_COMMAND: [&str; 10] =
-    ["INFO", "server", "clients", "memory", "stats", "replication", "group", "cluster", "keyspace", "shards"];
+const INFO_COMMAND: [&str; 3] = ["INFO", "default", "commandstats"];
+/// The sampler's commands, which would dominate the times of a quiet node.
+const OWN_COMMANDS: [&str; 9] = ["info", "latency|histogram", "slowlog|get", "hotkeys|get", "hotkeys|start", "client|list", "memory|prefixes", "auth", "hello"];
 
 /// Summarises the node's group and its cluster of groups, as far as it has them.
 pub(super) fn headlines(info: &Info) -> Vec<Headline> {
@@ -56,8 +61,7 @@ pub(super) struct Sampler {
     hot: hot::HotKeySampler,
     clients: clients::Clients,
     clients_panel: Panel,
-    memory: memory::Memory,
-    memory_panel: Panel,
+    problems: problems::Problems,
 }
 
 impl Sampler {
@@ -98,11 +102,11 @@ impl Sampler {
         if turn == 1 || turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
             self.clients_panel = panel(self.clients.sample(client, &now))?;
         }
-        if turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
-            self.memory_panel = panel(self.memory.sample(client, &now))?;
-        }
-        let hot = split_failure(self.hot.sample(client, &now, turn))?;
-        let [keys, slots] = hot.unwrap_or_else(|reason| [Panel::with_note(&reason), Panel::with_note(reason)]);
+        let [prefixes, largest, types] = match split_failure(query(client, &memory::COMMAND))? {
+            Ok(report) => memory::panels(&report),
+            Err(reason) => [&reason; 3].map(Panel::with_note),
+        };
+        let hot = panel(self.hot.sample(client, &now, turn))?;
         let slow = panel(query(client, &SLOWLOG_COMMAND).map(|log| slow_commands(&log, now.unix_seconds())))?;
         let latency = split_failure(self.latency.sample(client))?;
 
@@ -110,10 +114,11 @@ impl Sampler {
         frame.latency_problem = latency.clone().err().unwrap_or_default();
         let latency_us = latency.ok().flatten();
         if let Some(operations) = now.rate(before, "total_commands_processed") {
-            frame.history.push(Point { unix_ms: (now.unix_seconds() * 1000.0) as u64, operations, latency_us });
+            frame.history.push(Point { unix_ms: (now.unix_seconds() * 1000.0) as u64, operations, errors: now.rate(before, "total_error_replies").unwrap_or(0.0), latency_us, memory_bytes: now.number("used_memory"), hit_rate: now.hit_rate(before) });
             frame.history.drain(..frame.history.len().saturating_sub(MAX_POINTS));
         }
         frame.summary = node::summary(&now);
+        frame.problems = self.problems.update(&now, before);
         frame.group = group::headline(&now);
         frame.cluster = cluster_groups::headline(&now);
         frame.stats = node::stats(&now, before, latency_us);
@@ -123,23 +128,24 @@ impl Sampler {
         frame.panels.extend([
             (Topic::Shards, node::shards(&now, before)),
             (Topic::Replication, node::replication(&now)),
-            (Topic::HotKeys, keys),
-            (Topic::HotSlots, slots),
-            (Topic::Memory, self.memory_panel.clone()),
-            (Topic::Clients, self.clients_panel.clone()),
+            (Topic::Prefixes, prefixes),
+            (Topic::LargestKeys, largest),
+            (Topic::Memory, types),
+            (Topic::Commands, commands::time_by_command(&now, before)),
             (Topic::Slow, slow),
+            (Topic::HotKeys, hot),
+            (Topic::Clients, self.clients_panel.clone()),
         ]);
         self.before = Some(now);
         Ok(())
     }
 }
 
-/// Returns whether a logged command is one of the sampler's. Its CLIENT LIST and MEMORY USAGE do not count, because
-/// applications send the same words.
+/// Returns whether a logged command is one of the sampler's. Its CLIENT LIST does not count, because applications
+/// send the same words.
 fn is_own_query(words: &[&[u8]]) -> bool {
     match words {
         [b"HOTKEYS", ..] | [b"LATENCY", b"HISTOGRAM"] => true,
-        [b"SCAN", _, b"COUNT", count, b"TYPE", _] => *count == memory::KEYS_PER_SCAN_PAGE.as_bytes(),
         _ => words == INFO_COMMAND.map(str::as_bytes) || words == SLOWLOG_COMMAND.map(str::as_bytes),
     }
 }
@@ -147,13 +153,14 @@ fn is_own_query(words: &[&[u8]]) -> bool {
 /// Builds the panel of slow commands. The sampler's queries wait for every shard, and would fill it on a busy node.
 fn slow_commands(log: &Reply, unix_seconds: f64) -> Panel {
     let row = |entry: &Reply| {
-        let [_, time, took, words, ..] = items(entry) else { return None };
+        let [_, time, took, words, address, name, ..] = items(entry) else { return None };
         let words: Vec<_> = items(words).iter().map(bulk).collect();
         if is_own_query(&words) {
             return None;
         }
+        let client = frame::printable_up_to(bulk(if bulk(name).is_empty() { address } else { name }), MAX_CLIENT_BYTES);
         let ago = frame::age(unix_seconds - number(time));
-        Some(Row::new([printable(words.join(&b' ')), ago, frame::microseconds(number(took))]))
+        Some(Row::new([printable(words.join(&b' ')), ago, client, frame::microseconds(number(took))]))
     };
     let rows: Vec<Row> = items(log).iter().filter_map(row).take(MAX_ROWS).collect();
     let note = match (items(log).is_empty(), rows.is_empty()) {
@@ -198,7 +205,7 @@ fn bulk(reply: &Reply) -> &[u8] {
 }
 
 fn number(reply: &Reply) -> f64 {
-    if let Reply::Int(number) = reply { *number as f64 } else { 0.0 }
+    if let Reply::Int(number) = reply { *number as f64 } else { reply.text().and_then(|text| text.parse().ok()).unwrap_or(0.0) }
 }
 
 /// A line of `name=value` pairs, and the separator between pairs.
@@ -222,7 +229,7 @@ mod tests {
     fn slow_panel(commands: &[&[&str]]) -> Panel {
         let logged = |words: &&[&str]| {
             let words = words.iter().map(|word| Reply::Bulk(word.as_bytes().to_vec())).collect();
-            Reply::Array(vec![Reply::Int(0), Reply::Int(1), Reply::Int(20_000), Reply::Array(words)])
+            Reply::Array(vec![Reply::Int(0), Reply::Int(1), Reply::Int(20_000), Reply::Array(words), Reply::Null, Reply::Null])
         };
         slow_commands(&Reply::Array(commands.iter().map(logged).collect()), 2.0)
     }
@@ -233,7 +240,6 @@ mod tests {
         commands.push(&SLOWLOG_COMMAND);
         commands.push(&["HOTKEYS", "GET"]);
         commands.push(&["LATENCY", "HISTOGRAM"]);
-        commands.push(&["SCAN", "7", "COUNT", memory::KEYS_PER_SCAN_PAGE, "TYPE", "set"]);
         assert_eq!(slow_panel(&[&["SCAN", "7", "COUNT", "1000000", "TYPE", "set"]]).rows.len(), 1);
         assert!(slow_panel(&commands).note.contains("own queries"));
         commands.resize(3 * MAX_ROWS, &["INFO", "server"]);

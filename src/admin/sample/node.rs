@@ -8,7 +8,7 @@ use super::{Fields, Info};
 /// The CPU utilization above which a shard is highlighted.
 const CPU_ALARM_THRESHOLD: f64 = 0.9;
 /// The lag above which a replica is highlighted. Replicas normally acknowledge every second.
-const LAG_ALARM_SECONDS: f64 = 3.0;
+pub(super) const LAG_ALARM_SECONDS: f64 = 3.0;
 const MISSING_VALUE_TEXT: &str = "–";
 
 /// One reply to INFO. Missing fields read as empty or zero.
@@ -52,6 +52,21 @@ impl InfoSnapshot {
     /// Returns the increase of a counter per second.
     pub(super) fn rate(&self, before: Option<&InfoSnapshot>, name: &str) -> Option<f64> {
         self.per_second(before?, self.number(name) - before?.number(name))
+    }
+
+    /// Returns the increase per second of one counter in a field such as `cmdstat_get`, or 0 if it is unknown.
+    pub(super) fn rate_in_line(&self, before: Option<&InfoSnapshot>, name: &str, counter: &str) -> f64 {
+        let value = |info: &InfoSnapshot| Fields(info.text(name), ',').number(counter);
+        before.and_then(|before| self.per_second(before, value(self) - value(before))).unwrap_or(0.0)
+    }
+
+    pub(super) fn names_after(&self, prefix: &'static str) -> impl Iterator<Item = &str> {
+        self.0.keys().filter_map(move |name| name.strip_prefix(prefix))
+    }
+
+    pub(super) fn hit_rate(&self, before: Option<&InfoSnapshot>) -> Option<f64> {
+        let (hits, misses) = (self.rate(before, "keyspace_hits")?, self.rate(before, "keyspace_misses")?);
+        (hits + misses > 0.0).then(|| share(hits, hits + misses))
     }
 
     /// Converts a counter's `growth` since `before` to a rate per second. Returns `None` if the counter was reset or
@@ -99,19 +114,18 @@ pub(super) fn summary(now: &InfoSnapshot) -> Vec<String> {
 pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_us: Option<[u64; 3]>) -> Vec<Stat> {
     let rate = |name| now.rate(before, name);
     let latency = |rank: usize| format_or_dash(latency_us, |bounds| microseconds(bounds[rank] as f64));
-    let lookups = rate("keyspace_hits").zip(rate("keyspace_misses")).filter(|(hits, misses)| hits + misses > 0.0);
     let limit = now.number("maxmemory");
     let figure = |label, value, detail| Stat { label, value, detail };
     vec![
         figure(
             "Operations/s",
             format_or_dash(rate("total_commands_processed"), count),
-            format!("{}/s out", format_or_dash(rate("total_net_output_bytes"), bytes)),
+            format!("{} errors/s", format_or_dash(rate("total_error_replies"), count)),
         ),
         figure("Latency p99", latency(1), format!("median {}", latency(0))),
         figure(
             "Hit rate",
-            format_or_dash(lookups, |(hits, misses)| percent(share(hits, hits + misses))),
+            format_or_dash(now.hit_rate(before), percent),
             format!("{} misses/s", format_or_dash(rate("keyspace_misses"), count)),
         ),
         figure(
@@ -127,7 +141,7 @@ pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_u
         figure(
             "Clients",
             count(now.number("connected_clients")),
-            format!("{} blocked", count(now.number("blocked_clients"))),
+            format!("{} blocked, {}/s out", count(now.number("blocked_clients")), format_or_dash(rate("total_net_output_bytes"), bytes)),
         ),
     ]
 }

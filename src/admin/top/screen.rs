@@ -1,6 +1,6 @@
 //! Lays out a frame (one sample of console data) as lines of text. Every character is one column wide.
 
-use crate::admin::sample::frame::{Frame, Headline, Panel, Row, Stat, Topic, count, microseconds, share};
+use crate::admin::sample::frame::{Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share};
 
 const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.
@@ -8,11 +8,25 @@ const MIN_PANEL_WIDTH: usize = 38;
 /// The minimum width of the name column. Other columns are dropped to preserve it.
 const MIN_NAME_WIDTH: usize = 18;
 const BAR_WIDTH: usize = 16;
-const CHART_LABEL_WIDTH: usize = 18;
-/// The label of each chart, and the index of its percentile in `Point::latency_us` (`None` for the throughput chart).
-const CHARTS: [(&str, Option<usize>); 4] = [("Ops/s", None), ("p99", Some(1)), ("p50", Some(0)), ("p99.9", Some(2))];
-const MIN_HEIGHT_FOR_FULL_LAYOUT: usize = 36;
+const CHART_LABEL_WIDTH: usize = 20;
+const CHARTS: [Chart; 6] = [
+    Chart::Other("Ops/s", |point| Some(point.operations), count),
+    Chart::Latency("p99", 1),
+    Chart::Other("Memory", |point| Some(point.memory_bytes), bytes),
+    Chart::Other("Hits", |point| point.hit_rate, percent),
+    Chart::Latency("p50", 0),
+    Chart::Latency("p99.9", 2),
+];
+const MIN_HEIGHT_FOR_FULL_LAYOUT: usize = 48;
 const SPARKLINE_CHARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
+
+/// A chart's label and values.
+#[derive(Clone, Copy)]
+enum Chart {
+    /// With the index in `Point::latency_us`.
+    Latency(&'static str, usize),
+    Other(&'static str, fn(&Point) -> Option<f64>, fn(f64) -> String),
+}
 
 /// A text style. Each value is the parameter of the terminal's SGR escape sequence for that style.
 #[derive(Clone, Copy)]
@@ -71,11 +85,12 @@ struct Layout {
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
+    lines.extend(frame.problems.iter().flat_map(|it| wrap(Style::Alarm, &format!("{} {}", it.text, it.remedy), width)));
     lines.extend(frame.group.iter().chain(&frame.cluster).flat_map(|each| headline(each, width)));
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
     for row in CHARTS.chunks(panels_per_row(width)) {
-        lines.extend(side_by_side(row, width, |&(name, rank), width| vec![chart(frame, name, rank, width)]));
+        lines.extend(side_by_side(row, width, |each, width| vec![chart(frame, *each, width)]));
     }
     let room = height.saturating_sub(lines.len());
     let longest = frame.panels.iter().map(|(_, panel)| panel.rows.len()).max().unwrap_or(0).min(room);
@@ -120,26 +135,29 @@ fn stats(figures: &[Stat], width: usize) -> Vec<Line> {
     figures.chunks(across).flat_map(|row| side_by_side(row, width, |figure, _| block(figure))).collect()
 }
 
-fn chart(frame: &Frame, name: &str, rank: Option<usize>, width: usize) -> Line {
-    let label = Line::of(Style::Plain, format!("{name:6}"));
-    if rank.is_some() && !frame.latency_problem.is_empty() {
+fn chart(frame: &Frame, chart: Chart, width: usize) -> Line {
+    let (Chart::Latency(name, _) | Chart::Other(name, ..)) = chart;
+    let label = Line::of(Style::Plain, format!("{name:7}"));
+    if matches!(chart, Chart::Latency(..)) && !frame.latency_problem.is_empty() {
         return label.and(Style::Faint, &frame.latency_problem);
     }
     let points = &frame.history[frame.history.len().saturating_sub(width.saturating_sub(CHART_LABEL_WIDTH))..];
-    let values = points.iter().map(|point| match rank {
-        Some(rank) => point.latency_us.map(|bounds| bounds[rank] as f64),
-        None => Some(point.operations),
+    let values = points.iter().map(|point| match chart {
+        Chart::Latency(_, rank) => point.latency_us.map(|bounds| bounds[rank] as f64),
+        Chart::Other(_, value, _) => value(point),
     });
     let peak = values.clone().flatten().fold(0.0, f64::max);
     let level = |value| SPARKLINE_CHARS[(share(value, peak) * (SPARKLINE_CHARS.len() - 1) as f64).round() as usize];
     let marks: String = values.map(|value| value.map_or(' ', level)).collect();
-    let peak = if rank.is_some() { microseconds(peak) } else { count(peak) };
+    let peak = if let Chart::Other(.., format) = chart { format(peak) } else { microseconds(peak) };
     label.and(Style::Faint, format!("max {peak}")).fit_to_width(CHART_LABEL_WIDTH).and(Style::Accent, marks)
 }
 
 fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
     let mut lines = Vec::new();
-    for row in frame.panels.chunks(panels_per_row(width)) {
+    // The prefixes need the whole width.
+    let runs = frame.panels.chunk_by(|a, b| a.0 != Topic::Prefixes && b.0 != Topic::Prefixes);
+    for row in runs.flat_map(|run| run.chunks(panels_per_row(width))) {
         lines.extend((!layout.is_compact).then(Line::default));
         lines.extend(side_by_side(row, width, |(topic, panel), width| table(*topic, panel, width, layout)));
     }
