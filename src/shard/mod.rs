@@ -235,7 +235,7 @@ impl Service for Shard {
     /// Ends the tick: finishes deferred work, closes the log batch, and sends replies and batches.
     fn end_tick(&mut self, io: &mut ShardIo) {
         self.run_bundles(io);
-        if self.has_deferred_reads() {
+        if self.sequenced.has_deferred_reads() {
             self.run_deferred_reads();
         }
         self.continue_pipelines(io);
@@ -271,7 +271,7 @@ impl Service for Shard {
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
         self.time_write_waits();
-        self.schedule_eviction(io);
+        self.data.schedule_eviction(&self.env, io);
         let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.

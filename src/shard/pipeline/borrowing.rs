@@ -11,7 +11,7 @@
 use super::call::Route;
 use super::lookahead::LookaheadHints;
 use super::parse::request_limits;
-use super::{Request, Step};
+use super::{Dispatch, Request, Step};
 use crate::commands::Handler;
 use crate::commands::sort::uses_pattern_keys;
 use crate::keyspace::{KeyHash, Keyspace};
@@ -19,9 +19,10 @@ use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, Input};
+use crate::shard::data::Data;
 use crate::shard::limits::{RUN_COMMANDS, RUN_INPUT_BYTES, RUN_KEYS};
 use crate::shard::scripts::{first_script_key, is_script, script_keys, shard_of_script};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::slots;
 use crate::transaction::checkout::{KeyUse, Plan, for_each_claim};
 
@@ -113,7 +114,7 @@ impl Shard {
         let owner = known.command.filter(|id| self.env.commands.get(*id).accepts(args));
         let owner = owner.and_then(|id| shard_of_script(&self.env, id, args));
         self.dispatch.borrowing.keeps_script = owner.is_some_and(|owner| owner != self.env.id)
-            && self.may_join_run(client)
+            && self.gates.may_join_run(&self.env, client)
             && self.dispatch.borrowing.should_plan()
             && self.begins_series_of_scripts(client, args, rest);
         let step = self.execute(io, client, args, known);
@@ -122,12 +123,14 @@ impl Shard {
     }
 
     fn begins_series_of_scripts(&mut self, client: &Client, args: &Args<'_>, rest: &[u8]) -> bool {
-        let Some(first) = self.request_for_run(args, true) else { return false };
+        let Some(first) = self.dispatch.request_for_run(&self.env, args, true) else { return false };
         let key = first_script_key(first.command, args);
         let mut parser = std::mem::take(&mut self.dispatch.borrowing.parser);
         let mut upcoming = Upcoming::new(&mut parser, rest, request_limits(&self.env.config, client));
         let is_on_other_key = |args: Args<'_>| {
-            self.request_for_run(&args, true).is_some_and(|next| first_script_key(next.command, &args) != key)
+            self.dispatch
+                .request_for_run(&self.env, &args, true)
+                .is_some_and(|next| first_script_key(next.command, &args) != key)
         };
         let is_series = (0..MIN_FOLLOWING_SCRIPTS).all(|_| upcoming.next_command().is_some_and(is_on_other_key));
         self.dispatch.borrowing.parser = parser;
@@ -167,8 +170,8 @@ impl Shard {
         let (mut planned, mut keys) = (0, plan.key_count());
         for position in 1..RUN_COMMANDS {
             let Some(args) = upcoming.next_command() else { break };
-            let Some(request) = self.request_for_run(&args, has_scripts) else { break };
-            self.for_each_key_use(&request, db, |key| {
+            let Some(request) = self.dispatch.request_for_run(&self.env, &args, has_scripts) else { break };
+            self.data.for_each_key_use(&request, db, |key| {
                 keys += 1;
                 match self.data.keyspace().slots().contains(key.hash.slot) {
                     _ if keys > RUN_KEYS => {}
@@ -193,7 +196,10 @@ impl Shard {
     /// already scheduled the rest of its input.
     pub(in crate::shard) fn execute_in_run(&mut self, io: &mut ShardIo, connection: &mut Connection, number: usize) {
         let Connection { input, client } = connection;
-        if !begins_with_command(input) || !self.may_join_run(client) || self.client_memory.tick.is_reached() {
+        if !begins_with_command(input)
+            || !self.gates.may_join_run(&self.env, client)
+            || self.client_memory.tick.is_reached()
+        {
             return;
         }
         self.metrics.begin_command();
@@ -211,7 +217,7 @@ impl Shard {
         {
             consumed = upcoming.at;
             client.traffic.commands += 1;
-            self.run_of(number).count_command();
+            self.transactions.run_of(number).count_command();
         }
         self.transactions.runs.current = None;
         input.parser.reset();
@@ -223,36 +229,21 @@ impl Shard {
     /// Returns a command's hints if it can run now as part of the run `number`.
     fn fit_into_run(&mut self, number: usize, db: usize, args: &Args<'_>) -> Option<LookaheadHints> {
         let now = self.metrics.command_began();
-        let has_scripts = Some(self.run_of(number)).filter(|run| run.has_room(now))?.has_scripts;
-        let request = self.request_for_run(args, has_scripts)?;
+        let has_scripts = Some(self.transactions.run_of(number)).filter(|run| run.has_room(now))?.has_scripts;
+        let request = self.dispatch.request_for_run(&self.env, args, has_scripts)?;
         let mut has_keys = true;
-        self.for_each_key_use(&request, db, |key| {
+        self.data.for_each_key_use(&request, db, |key| {
             let is_free_here =
                 self.data.keyspace().slots().contains(key.hash.slot) && key.is_free(self.transactions.lock_table());
             has_keys = has_keys && (is_free_here || self.transactions.in_progress.run_holds(&self.env, number, key));
         });
         has_keys.then_some(request.known)
     }
+}
 
-    /// Looks a command up, if it can be part of a run of scripts or of data commands.
-    fn request_for_run<'a>(&self, args: &'a Args<'a>, has_scripts: bool) -> Option<Request<'a>> {
-        let id = self.env.commands.lookup(args)?;
-        let command = Some(self.env.commands.get(id)).filter(|command| command.accepts(args))?;
-        let qualifies = if has_scripts {
-            // A tag suggests undeclared keys on the same shard, each of which would be a fetch here.
-            let is_for_owner = || shard_of_script(&self.env, id, args).is_some_and(|owner| owner != self.env.id);
-            first_script_key(command, args).is_some_and(|key| !(slots::has_tag(key) && is_for_owner()))
-        } else {
-            matches!(command.handler, Handler::Data(_))
-                && matches!(self.dispatch.route(id), Route::One(_) | Route::Many)
-                && !uses_pattern_keys(command.name, args)
-        };
-        let known = LookaheadHints { command: Some(id), ..LookaheadHints::default() };
-        qualifies.then_some(Request { id, command, args, known })
-    }
-
+impl Data {
     fn for_each_key_use(&self, request: &Request<'_>, db: usize, mut f: impl FnMut(KeyUse<'_>)) {
-        let keyspace = self.data.keyspace();
+        let keyspace = self.keyspace();
         let mut visit = |db: usize, name: &[u8], changes: bool| {
             if db < keyspace.databases() {
                 f(KeyUse { db, hash: keyspace.hasher().hash(name), name, changes });
@@ -263,6 +254,25 @@ impl Shard {
         } else {
             for_each_claim(request.command, request.args, db, visit);
         }
+    }
+}
+
+impl Dispatch {
+    /// Looks a command up, if it can be part of a run of scripts or of data commands.
+    fn request_for_run<'a>(&self, env: &Env, args: &'a Args<'a>, has_scripts: bool) -> Option<Request<'a>> {
+        let id = env.commands.lookup(args)?;
+        let command = Some(env.commands.get(id)).filter(|command| command.accepts(args))?;
+        let qualifies = if has_scripts {
+            // A tag suggests undeclared keys on the same shard, each of which would be a fetch here.
+            let is_for_owner = || shard_of_script(env, id, args).is_some_and(|owner| owner != env.id);
+            first_script_key(command, args).is_some_and(|key| !(slots::has_tag(key) && is_for_owner()))
+        } else {
+            matches!(command.handler, Handler::Data(_))
+                && matches!(self.route(id), Route::One(_) | Route::Many)
+                && !uses_pattern_keys(command.name, args)
+        };
+        let known = LookaheadHints { command: Some(id), ..LookaheadHints::default() };
+        qualifies.then_some(Request { id, command, args, known })
     }
 }
 

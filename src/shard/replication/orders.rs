@@ -156,7 +156,7 @@ impl Shard {
                 }
                 self.set_gates();
             }
-            Order::EndDeposedScripts => self.end_deposed_scripts(),
+            Order::EndDeposedScripts => self.scripts.end_deposed_scripts(&self.env),
             Order::DiskTroubleChanged => self.set_gates(),
             Order::ObserveLatency { event, latency_ms } => {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
+use super::Scripts;
 use super::long::Stage;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
@@ -36,15 +37,6 @@ impl Shard {
         });
     }
 
-    /// Ends the long scripts of a primary whose successor serves. Their writes can never commit, and a repair undoes them.
-    pub(in crate::shard) fn end_deposed_scripts(&mut self) {
-        for (status, _) in self.scripts.pending.long_running().filter(|_| self.env.leads_group()) {
-            if !std::mem::replace(&mut status.is_killed, true) {
-                warn!("Group: a running script is ended, because another member has become the primary.");
-            }
-        }
-    }
-
     /// Changes the libraries for another node. The caller has locked this shard's keys. That excludes other library
     /// changes and the start of a snapshot, which lock all shards.
     pub(in crate::shard) fn restore_functions(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Outcome {
@@ -69,6 +61,17 @@ impl Shard {
                 client.output.hold |= shard.hold_for_libraries();
                 outcome
             }),
+        }
+    }
+}
+
+impl Scripts {
+    /// Ends the long scripts of a primary whose successor serves. Their writes can never commit, and a repair undoes them.
+    pub(in crate::shard) fn end_deposed_scripts(&mut self, env: &Env) {
+        for (status, _) in self.pending.long_running().filter(|_| env.leads_group()) {
+            if !std::mem::replace(&mut status.is_killed, true) {
+                warn!("Group: a running script is ended, because another member has become the primary.");
+            }
         }
     }
 }

@@ -283,7 +283,9 @@ impl Shard {
                     let batch = await_script(&mut self.batches, client, self.env.id, id, args);
                     self.pubsub.flush_deferred(&mut self.clients, client);
                     let job = self.scripts.register_pending_script(&self.env, invocation, batch, started);
-                    if matches!(progress, Progress::Waits(Scope::DeclaredKeys)) && self.may_join_run(client) {
+                    if matches!(progress, Progress::Waits(Scope::DeclaredKeys))
+                        && self.gates.may_join_run(&self.env, client)
+                    {
                         return self.queue_for_run(io, client, job);
                     }
                     return self.continue_script(io, job, progress);
@@ -379,7 +381,7 @@ impl Shard {
             return Progress::Waits(Scope::DeclaredKeys);
         }
         if let Some(number) = run {
-            self.run_of(number).begin_use();
+            self.transactions.run_of(number).begin_use();
         }
         self.attempt(io, invocation, args, Scope::DeclaredKeys, run)
     }
@@ -433,7 +435,7 @@ impl Shard {
                     self.scripts.review_expected_keys(invocation, &attempt.footprint);
                 }
                 if let Some(number) = attempt.footprint.transaction {
-                    self.note_undeclared_keys(number, attempt.footprint.undeclared.iter());
+                    self.transactions.note_undeclared_keys(number, attempt.footprint.undeclared.iter());
                 }
                 let delivers = attempt.footprint.has_receivers && !self.env.is_alone() && !invocation.in_block;
                 let hold = self.commit(io, invocation, attempt.footprint);

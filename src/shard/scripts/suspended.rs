@@ -297,7 +297,8 @@ impl Shard {
     fn request_script_locks(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
         let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
         let Invocation { origin, expected, .. } = &job.invocation;
-        let shares_keys = expected.is_some() && !origin.tracks && !origin.from_primary && self.allows_runs();
+        let shares_keys =
+            expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(&self.env);
         match scope {
             Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
             Scope::DeclaredKeys if shares_keys => _ = self.join_run(io, None, plan, Work::Script(job)),
@@ -314,7 +315,7 @@ impl Shard {
             return;
         }
         if matches!(need, Need::Turn) {
-            return self.queue_for_turn(job, attempt);
+            return self.scripts.queue_for_turn(&self.env, job, attempt);
         }
         let Some((core, tasks)) = self.env.executor() else { return };
         tasks.spawn(async move {

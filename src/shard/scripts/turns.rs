@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Attempt, Job};
+use super::{Attempt, Job, Scripts};
 use crate::base::clock;
 use crate::shard::limits::SCRIPT_SLICE;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 #[derive(Default)]
 pub(super) struct Turns {
@@ -50,26 +50,6 @@ impl Turns {
 }
 
 impl Shard {
-    pub(super) fn queue_for_turn(&mut self, job: Box<Job>, attempt: Attempt) {
-        // The first slices of a burst all run in one tick, which a group must not take for a hang.
-        self.env.shared.pulse(self.env.id);
-        self.scripts.turns.push(job, attempt);
-        self.schedule_script_turn();
-    }
-
-    fn schedule_script_turn(&mut self) {
-        let turns = &mut self.scripts.turns;
-        if turns.is_scheduled || turns.queue.is_empty() {
-            return;
-        }
-        let Some((core, tasks)) = self.env.executor() else { return };
-        turns.is_scheduled = true;
-        tasks.spawn(async move {
-            core.tasks.turn().await;
-            core.with(Shard::run_script_turn);
-        });
-    }
-
     /// Resumes queued scripts until they have used up a slice.
     fn run_script_turn(&mut self, io: &mut ShardIo) {
         let turns = &mut self.scripts.turns;
@@ -85,6 +65,28 @@ impl Shard {
                 break;
             }
         }
-        self.schedule_script_turn();
+        self.scripts.schedule_script_turn(&self.env);
+    }
+}
+
+impl Scripts {
+    fn schedule_script_turn(&mut self, env: &Env) {
+        let turns = &mut self.turns;
+        if turns.is_scheduled || turns.queue.is_empty() {
+            return;
+        }
+        let Some((core, tasks)) = env.executor() else { return };
+        turns.is_scheduled = true;
+        tasks.spawn(async move {
+            core.tasks.turn().await;
+            core.with(Shard::run_script_turn);
+        });
+    }
+
+    pub(super) fn queue_for_turn(&mut self, env: &Env, job: Box<Job>, attempt: Attempt) {
+        // The first slices of a burst all run in one tick, which a group must not take for a hang.
+        env.shared.pulse(env.id);
+        self.turns.push(job, attempt);
+        self.schedule_script_turn(env);
     }
 }

@@ -11,8 +11,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::Bundle;
 use super::bundle::{FragmentResult, Output};
+use super::{Bundle, Sequenced};
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::keyspace::{CopyReader, KeyCopy};
@@ -22,9 +22,10 @@ use crate::runtime::SocketId;
 use crate::session::batch::Response;
 use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
-use crate::shard::Shard;
+use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
 use crate::shard::pipeline::call::Call;
+use crate::shard::{Env, Shard};
 
 /// The reply bytes and the time that one part has used, in all and before its current client.
 #[derive(Default)]
@@ -112,24 +113,12 @@ impl Shard {
         Some(FragmentResult { is_deferred, ..result })
     }
 
-    #[inline]
-    pub(in crate::shard) fn has_deferred_reads(&self) -> bool {
-        !self.sequenced.deferred.queues.is_empty()
-    }
-
     /// Returns whether a deferred read can run, or has lost its client.
     pub(in crate::shard) fn is_deferred_read_due(&self) -> bool {
-        let is_due = |queue: &Queue| self.clients.get(queue.socket).is_none_or(|client| self.is_due(client, queue));
+        let is_due = |queue: &Queue| {
+            self.clients.get(queue.socket).is_none_or(|client| self.client_memory.is_due(&self.env, client, queue))
+        };
         self.sequenced.deferred.queues.iter().any(is_due)
-    }
-
-    fn is_due(&self, client: &Client, queue: &Queue) -> bool {
-        let output = &client.output;
-        // Replies that wait for this one may be what postpones the client, so they do not count.
-        let is_behind = client.paused_by.has(PauseReason::OUTPUT)
-            && output.unread_bytes() > self.client_memory.turn_bytes()
-            && self.env.now.steady_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
-        !is_behind && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
     }
 
     /// Runs deferred reads for one time slice. Their clients take turns.
@@ -156,7 +145,7 @@ impl Shard {
         while bytes <= self.client_memory.turn_bytes()
             && self.metrics.command_began() <= slice_end
             && !self.client_memory.tick.is_resting()
-            && self.is_due(client, queue)
+            && self.client_memory.is_due(&self.env, client, queue)
             && let Some(read) = queue.reads.pop_front()
         {
             let request = &queue.bundle.batch().requests[read.command];
@@ -204,5 +193,23 @@ impl Shard {
         }
         self.metrics.stats.counters.deferred_reads += 1;
         Response { nanoseconds: self.metrics.lap(), ..response }
+    }
+}
+
+impl ClientMemory {
+    fn is_due(&self, env: &Env, client: &Client, queue: &Queue) -> bool {
+        let output = &client.output;
+        // Replies that wait for this one may be what postpones the client, so they do not count.
+        let is_behind = client.paused_by.has(PauseReason::OUTPUT)
+            && output.unread_bytes() > self.turn_bytes()
+            && env.now.steady_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
+        !is_behind && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
+    }
+}
+
+impl Sequenced {
+    #[inline]
+    pub(in crate::shard) fn has_deferred_reads(&self) -> bool {
+        !self.deferred.queues.is_empty()
     }
 }

@@ -11,10 +11,12 @@ use crate::observe::monitor::{self, Source};
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Proto, Writer};
+use crate::shard::data::Data;
 use crate::shard::limits::KEEP_BUFFER_BYTES;
 use crate::shard::pipeline::call::Call;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::monitor::monitor_line;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::slot_of;
 
 /// The address under which MONITOR shows the steps. It is that of the virtual client.
@@ -25,7 +27,7 @@ impl Shard {
         let mut reply = take(&mut self.sequenced.discarded_reply);
         self.metrics.begin_command();
         for group in stretch.steps_of(self.env.id).chunks(PREFETCH_BATCH) {
-            let (hashes, mut at) = (self.prefetch_steps(stretch, group), 0);
+            let (hashes, mut at) = (self.data.prefetch_steps(stretch, group), 0);
             for steps in group.chunk_by(|one, next| one.first_arg == next.first_arg) {
                 let (step, args) = (&steps[0], stretch.args(&steps[0]));
                 match step.kind {
@@ -84,28 +86,9 @@ impl Shard {
         }
     }
 
-    /// Prefetches the keys of some steps, so that the cache misses overlap. Returns the hash of each step's only key.
-    #[inline]
-    fn prefetch_steps(&self, stretch: &Stretch, steps: &[Step]) -> [KeyHash; PREFETCH_BATCH] {
-        let keyspace = self.data.keyspace();
-        let ([mut hashes, mut wanted], mut count) = ([[KeyHash::default(); PREFETCH_BATCH]; 2], 0);
-        for (step, hash) in steps.iter().zip(&mut hashes).filter(|(step, _)| step.key > 0) {
-            let key = stretch.args(step).get(step.key as usize);
-            *hash = keyspace.hash(key, if step.slot == Step::NO_SLOT { slot_of(key) } else { step.slot });
-            if step.database == steps[0].database && keyspace.slots().contains(hash.slot) {
-                wanted[count] = *hash;
-                count += 1;
-            }
-        }
-        if count > 1 {
-            keyspace.prefetch(steps[0].database.into(), &wanted[..count]);
-        }
-        hashes
-    }
-
     #[inline]
     fn apply_command(&mut self, step: &Step, args: &Args<'_>, hash: KeyHash, reply: &mut Out) -> CallResult {
-        let call = Call { hash: (step.key > 0).then_some(hash), ..self.call_of(step) };
+        let call = Call { hash: (step.key > 0).then_some(hash), ..call_of(&self.env, step) };
         let skips_admission = self.gates.memory_limit && step.kind == StepKind::InBlock;
         if skips_admission {
             self.data.begin_block(LogBlock::default());
@@ -115,14 +98,14 @@ impl Shard {
             let block = self.data.log_mut().leave_block();
             self.data.log_mut().enter_block(block);
         }
-        self.record_step(step, args, response.nanoseconds, response.result);
+        self.metrics.record_step(&self.env, step, args, response.nanoseconds, response.result);
         response.result
     }
 
     /// Runs steps that belong to one split command.
     #[inline]
     fn apply_to_keys(&mut self, steps: &[Step], args: &Args<'_>, hashes: &[KeyHash], reply: &mut Out) {
-        let call = self.call_of(&steps[0]);
+        let call = call_of(&self.env, &steps[0]);
         let Some(split) = self.dispatch.split(call.id) else { unreachable!("only split commands have key steps") };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, &call);
         self.data.run_for_keys(&call, Writer::new(reply, call.proto), self.env.now, |ctx| {
@@ -137,7 +120,7 @@ impl Shard {
         self.data.throttle_for_snapshot(&mut self.gates);
         let nanoseconds = self.metrics.lap();
         if steps[0].is_first() {
-            self.record_step(&steps[0], args, nanoseconds, CallResult::Ok);
+            self.metrics.record_step(&self.env, &steps[0], args, nanoseconds, CallResult::Ok);
         } else {
             self.metrics.stats.record_time(call.id.index(), nanoseconds);
         }
@@ -150,36 +133,59 @@ impl Shard {
         self.publisher().publish_now(io, kind, args.get(1), args.get(2));
         self.sequenced.has_pushed = true;
         let nanoseconds = self.metrics.lap();
-        self.record_step(step, args, nanoseconds, CallResult::Ok);
+        self.metrics.record_step(&self.env, step, args, nanoseconds, CallResult::Ok);
     }
+}
 
+#[inline]
+fn call_of(env: &Env, step: &Step) -> Call {
+    let Handler::Data(handler) = env.commands.get(step.command).handler else {
+        unreachable!("only data commands have keys");
+    };
+    Call {
+        id: step.command,
+        handler,
+        database: step.database.into(),
+        proto: Proto::Resp2,
+        touches: true,
+        tracks: false,
+        applied: true,
+        routing: Default::default(),
+        hash: None,
+        visiting: false,
+        blocks: false,
+    }
+}
+
+impl Metrics {
     #[inline]
-    fn call_of(&self, step: &Step) -> Call {
-        let Handler::Data(handler) = self.env.commands.get(step.command).handler else {
-            unreachable!("only data commands have keys");
-        };
-        Call {
-            id: step.command,
-            handler,
-            database: step.database.into(),
-            proto: Proto::Resp2,
-            touches: true,
-            tracks: false,
-            applied: true,
-            routing: Default::default(),
-            hash: None,
-            visiting: false,
-            blocks: false,
+    fn record_step(&mut self, env: &Env, step: &Step, args: &Args<'_>, nanoseconds: u64, result: CallResult) {
+        self.stats.counters.remote_commands_executed += 1;
+        self.stats.record_call(step.command.index(), nanoseconds, result);
+        if self.slots.is_enabled() {
+            self.count_applied_for_slot(env, step.command, args, nanoseconds);
         }
     }
+}
 
+impl Data {
+    /// Prefetches the keys of some steps, so that the cache misses overlap. Returns the hash of each step's only key.
     #[inline]
-    fn record_step(&mut self, step: &Step, args: &Args<'_>, nanoseconds: u64, result: CallResult) {
-        self.metrics.stats.counters.remote_commands_executed += 1;
-        self.metrics.stats.record_call(step.command.index(), nanoseconds, result);
-        if self.metrics.slots.is_enabled() {
-            self.metrics.count_applied_for_slot(&self.env, step.command, args, nanoseconds);
+    fn prefetch_steps(&self, stretch: &Stretch, steps: &[Step]) -> [KeyHash; PREFETCH_BATCH] {
+        let keyspace = self.keyspace();
+        let ([mut hashes, mut wanted], mut count) = ([[KeyHash::default(); PREFETCH_BATCH]; 2], 0);
+        for (step, hash) in steps.iter().zip(&mut hashes).filter(|(step, _)| step.key > 0) {
+            let key = stretch.args(step).get(step.key as usize);
+            *hash = keyspace.hash(key, if step.slot == Step::NO_SLOT { slot_of(key) } else { step.slot });
+            if step.database == steps[0].database && keyspace.slots().contains(hash.slot) {
+                wanted[count] = *hash;
+                count += 1;
+            }
         }
+        if count > 1 {
+            keyspace.prefetch(steps[0].database.into(), &wanted[..count]);
+        }
+        hashes
     }
 }
 

@@ -54,7 +54,7 @@ fn deferred_reads_end_with_their_client() {
     world.hang_up(client);
     world.settle();
     assert_eq!(deferred_reads(&world), 0);
-    assert!(!world.with(0, |shard, _| shard.has_deferred_reads()));
+    assert!(!world.with(0, |shard, _| shard.sequenced.has_deferred_reads()));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_stuck_client_does_not_keep_old_data_for_ever() {
     world.now_ms += DEFERRED_READ_WAIT_MS;
     world.settle();
     assert!(buffered_bytes(&world, client) > READS * VALUE_BYTES);
-    assert!(!world.with(0, |shard, _| shard.has_deferred_reads()));
+    assert!(!world.with(0, |shard, _| shard.sequenced.has_deferred_reads()));
 }
 
 #[test]

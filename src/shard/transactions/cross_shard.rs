@@ -7,6 +7,7 @@
 //! If a client disconnects before its transaction has run, the transaction stops waiting and returns its keys, so that
 //! live clients do not queue after it. A client is kept while its MULTI block runs, because a block runs as a whole.
 
+use super::Transactions;
 use super::in_progress::Work;
 use super::locks::{Job, Waiter};
 use crate::keyspace::ExpiryMode;
@@ -118,7 +119,7 @@ impl Shard {
     /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         self.collect_changes(number);
-        if !self.keep_for_run(number) {
+        if !self.transactions.keep_for_run(number) {
             self.return_keys(io, number);
         }
     }
@@ -188,7 +189,7 @@ impl Shard {
         // A request that waits would keep its optional keys from other clients meanwhile.
         let waits = checkout.waits && !checkout.required_keys().all(|key| key.is_free(self.transactions.lock_table()));
         checkout.drop_unavailable_keys(|key| {
-            !waits && key.is_free(self.transactions.lock_table()) && !self.may_wake_client(key)
+            !waits && key.is_free(self.transactions.lock_table()) && !self.transactions.may_wake_client(key)
         });
         if checkout.locked {
             // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
@@ -207,15 +208,11 @@ impl Shard {
         self.transactions.locks.update_gate(&mut self.gates);
     }
 
-    fn may_wake_client(&self, key: KeyUse<'_>) -> bool {
-        key.changes && self.transactions.waiters.key(KeyId::new(key.db, key.hash)).is_some()
-    }
-
     fn hand_out(&mut self, io: &mut ShardIo, from: usize, ticket: Option<Ticket>, mut checkout: Box<CheckOut>) {
         checkout.granted = true;
         checkout.ticket = ticket;
         checkout.has_blocked_clients =
-            !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.may_wake_client(key));
+            !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.transactions.may_wake_client(key));
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
             self.lend(io, &mut checkout);
@@ -344,7 +341,7 @@ impl Shard {
         let socket = client.socket;
         let may_block = matches!(self.dispatch.route(batch.requests[0].command), Route::Blocking);
         let work = Work::Command { socket, batch };
-        client.block.transaction = if !may_block && self.may_join_run(client) {
+        client.block.transaction = if !may_block && self.gates.may_join_run(&self.env, client) {
             self.join_run(io, Some(socket), plan, work)
         } else {
             Some(self.begin_transaction(io, plan, work))
@@ -395,5 +392,11 @@ impl Shard {
         self.transactions.locks.update_gate(&mut self.gates);
         // Resume the waiters that were blocked only by this request.
         io.tick_again();
+    }
+}
+
+impl Transactions {
+    fn may_wake_client(&self, key: KeyUse<'_>) -> bool {
+        key.changes && self.waiters.key(KeyId::new(key.db, key.hash)).is_some()
     }
 }

@@ -24,6 +24,7 @@ use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::multi::Needs;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::pipeline::Request;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::transaction::blocked_moves::Period;
@@ -82,7 +83,8 @@ impl Shard {
         if take(&mut client.has_awaited_moves) || client.session.modes.from_primary {
             return false;
         }
-        let Some(period) = self.period_to_await().filter(|_| self.may_observe_move(client, request)) else {
+        let Some(period) = self.pauses.period_to_await(&self.env).filter(|_| self.may_observe_move(client, request))
+        else {
             return false;
         };
         if client.output.replies.is_empty() {
@@ -93,14 +95,6 @@ impl Shard {
             client.paused_by.add(PauseReason::BARRIER);
         }
         true
-    }
-
-    fn period_to_await(&self) -> Option<Period> {
-        let shared = &self.env.shared;
-        shared
-            .blocked_moves
-            .period()
-            .filter(|_| !self.pauses.is_paused() && shared.scripting.long.busy_kind().is_none())
     }
 
     fn may_observe_move(&self, client: &Client, request: &Request<'_>) -> bool {
@@ -120,22 +114,10 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn finish_due_moves(&mut self, io: &mut ShardIo) {
         if self.transactions.due_moves.holds > 0 {
-            self.release_holds(io);
+            self.transactions.release_holds(&self.env, io);
         }
         if !self.transactions.due_moves.delayed.is_empty() {
             self.resume_after_moves();
-        }
-    }
-
-    fn release_holds(&mut self, io: &mut ShardIo) {
-        let Transactions { due_moves, ready_keys, waiters, .. } = &mut self.transactions;
-        due_moves.sources.retain(|name| ready_keys.awaits_lock(*name) || waiters.has_round(*name));
-        if due_moves.sources.is_empty() && self.env.shared.blocked_moves.release(take(&mut due_moves.holds)) {
-            for &shard in self.env.live.iter().filter(|shard| **shard != self.env.id) {
-                if self.env.shared.of(shard).awaits_moves.load(SeqCst) {
-                    post_notice(io, shard, Notice::MovesServed);
-                }
-            }
         }
     }
 
@@ -143,7 +125,7 @@ impl Shard {
         // Set the flag first: either this shard sees the period's end, or the shard that ends it sees the flag.
         let awaits_moves = &self.env.shared.of(self.env.id).awaits_moves;
         awaits_moves.store(true, SeqCst);
-        let current = self.period_to_await();
+        let current = self.pauses.period_to_await(&self.env);
         let delayed = &mut self.transactions.due_moves.delayed;
         for (socket, _) in delayed.extract_if(.., |(_, period)| Some(*period) != current) {
             if let Some(connection) = self.clients.get_mut(socket) {
@@ -153,6 +135,27 @@ impl Shard {
         }
         if delayed.is_empty() {
             awaits_moves.store(false, SeqCst);
+        }
+    }
+}
+
+impl Pauses {
+    fn period_to_await(&self, env: &Env) -> Option<Period> {
+        let shared = &env.shared;
+        shared.blocked_moves.period().filter(|_| !self.is_paused() && shared.scripting.long.busy_kind().is_none())
+    }
+}
+
+impl Transactions {
+    fn release_holds(&mut self, env: &Env, io: &mut ShardIo) {
+        let Transactions { due_moves, ready_keys, waiters, .. } = self;
+        due_moves.sources.retain(|name| ready_keys.awaits_lock(*name) || waiters.has_round(*name));
+        if due_moves.sources.is_empty() && env.shared.blocked_moves.release(take(&mut due_moves.holds)) {
+            for &shard in env.live.iter().filter(|shard| **shard != env.id) {
+                if env.shared.of(shard).awaits_moves.load(SeqCst) {
+                    post_notice(io, shard, Notice::MovesServed);
+                }
+            }
         }
     }
 }

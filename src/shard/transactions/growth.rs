@@ -9,26 +9,13 @@ use crate::resp::Args;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::multi::{Multi, Needs, Running};
-use crate::shard::Shard;
+use crate::shard::data::Data;
 use crate::shard::data::eviction::{Demand, wait_within_block};
 use crate::shard::pipeline::call::Route;
+use crate::shard::{Env, Shard};
 use crate::transaction::checkout::for_each_claim;
 
 impl Shard {
-    /// Adds a command's growth to a block, and notes whether the earlier commands may have used up the room.
-    pub(super) fn plan_for_growth(&mut self, multi: &mut Multi, command: &Command, args: &Args<'_>) {
-        let allowance = self.data.growth_allowance(&self.env);
-        if multi.growth_bytes >= allowance {
-            multi.needs = multi.needs.max(Needs::RemoteReplies);
-        }
-        let all_sources = self.data.bytes_of_node(&self.env) + multi.bytes();
-        multi.may_outgrow |=
-            all_sources.saturating_mul(multi.new_values).saturating_add(multi.growth_bytes) >= allowance;
-        multi.new_values += usize::from(matches!(command.growth, Growth::NewValue));
-        let expected = self.data.expected_growth(&self.env, command.growth, args);
-        multi.growth_bytes = multi.growth_bytes.saturating_add(expected);
-    }
-
     /// Returns whether a block on this shard's keys may use up the room. Each new value is made of what the block's keys
     /// hold and its commands add.
     pub(super) fn may_use_up_room(&mut self, block: &Batch) -> bool {
@@ -71,5 +58,21 @@ impl Shard {
             });
         });
         true
+    }
+}
+
+impl Data {
+    /// Adds a command's growth to a block, and notes whether the earlier commands may have used up the room.
+    pub(super) fn plan_for_growth(&mut self, env: &Env, multi: &mut Multi, command: &Command, args: &Args<'_>) {
+        let allowance = self.growth_allowance(env);
+        if multi.growth_bytes >= allowance {
+            multi.needs = multi.needs.max(Needs::RemoteReplies);
+        }
+        let all_sources = self.bytes_of_node(env) + multi.bytes();
+        multi.may_outgrow |=
+            all_sources.saturating_mul(multi.new_values).saturating_add(multi.growth_bytes) >= allowance;
+        multi.new_values += usize::from(matches!(command.growth, Growth::NewValue));
+        let expected = self.expected_growth(env, command.growth, args);
+        multi.growth_bytes = multi.growth_bytes.saturating_add(expected);
     }
 }

@@ -125,7 +125,7 @@ impl Shard {
                 && !client.session.modes.from_primary
                 && let Some(multi) = &mut client.block.queued
             {
-                self.plan_for_growth(multi, command, args);
+                self.data.plan_for_growth(&self.env, multi, command, args);
             }
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };

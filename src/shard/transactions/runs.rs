@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 
+use super::Transactions;
 use super::in_progress::Work;
 use super::read_ahead::ReadAhead;
 use crate::base::clock;
@@ -24,8 +25,9 @@ use crate::base::swarm::{rare_path, threshold};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::borrowing::PlannedCommands;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::{KeyUse, Plan};
 
 /// The state of a transaction that several commands may use.
@@ -128,23 +130,6 @@ impl Runs {
 }
 
 impl Shard {
-    /// Returns whether commands may share a check-out in the node's present state.
-    pub(in crate::shard) fn allows_runs(&self) -> bool {
-        // Only work with its own transaction can be postponed or get BUSY.
-        !self.gates.paused
-            && self.env.shared.scripting.long.busy_kind().is_none()
-            // Reads must not overtake the primary's writes in the lock queues.
-            && !self.env.role.is_replica()
-            // The events of local keys would overtake those of borrowed keys.
-            && !self.env.config.notify_keyspace_events.any()
-            && !self.gates.cluster
-    }
-
-    /// Returns whether a client's commands may be part of a run.
-    pub(in crate::shard) fn may_join_run(&self, client: &Client) -> bool {
-        client.tracking.is_none() && !client.session.modes.any() && self.allows_runs()
-    }
-
     /// Acquires the keys for a command or script, as part of a run if possible. The next commands of this shard's
     /// `client` may follow. Returns the transaction's number if the work has begun its own.
     pub(in crate::shard) fn join_run(
@@ -171,7 +156,7 @@ impl Shard {
     /// Gives all queued work its own transactions, if runs are no longer allowed.
     #[inline]
     pub(super) fn check_run_queues(&mut self, io: &mut ShardIo) {
-        if !self.transactions.runs.is_empty() && !self.allows_runs() {
+        if !self.transactions.runs.is_empty() && !self.gates.allows_runs(&self.env) {
             let queues = self.transactions.runs.queues.values_mut();
             for waiting in queues.flat_map(|queue| std::iter::from_fn(|| queue.pop())).collect::<Vec<_>>() {
                 self.begin_waiting(io, waiting);
@@ -216,13 +201,6 @@ impl Shard {
         });
     }
 
-    /// Records the undeclared keys of a script that has ended under the transaction `number`.
-    pub(in crate::shard) fn note_undeclared_keys<'a>(&mut self, number: usize, keys: impl Iterator<Item = KeyUse<'a>>) {
-        if let Some(run) = self.transactions.in_progress.run(number) {
-            self.transactions.runs.read_ahead.record(run.queue, keys);
-        }
-    }
-
     /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
     fn begin_waiting(&mut self, io: &mut ShardIo, Waiting { plan, work, .. }: Waiting) -> Option<usize> {
         self.begin_if_connected(io, plan.into_parts(), work)
@@ -238,42 +216,25 @@ impl Shard {
         }
     }
 
-    /// Lets no further command use a transaction, if it is a run.
-    pub(in crate::shard) fn close_run(&mut self, number: usize) {
-        if let Some(run) = self.transactions.in_progress.run(number) {
-            run.deadline = 0;
-        }
-    }
-
-    /// Keeps a transaction whose work has ended, if it is a run. Returns whether it is.
-    pub(super) fn keep_for_run(&mut self, number: usize) -> bool {
-        let Some(run) = self.transactions.in_progress.run(number) else { return false };
-        debug_assert!(run.is_in_use, "work ends its transaction once");
-        run.is_in_use = false;
-        if self.transactions.runs.current != Some(number) {
-            self.transactions.runs.idle.push_back(number);
-        }
-        true
-    }
-
     /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
     fn continue_run(&mut self, io: &mut ShardIo, number: usize) {
-        if let Some(client) = self.run_of(number).client {
+        if let Some(client) = self.transactions.run_of(number).client {
             self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
         }
         self.collect_changes(number);
-        if self.run_of(number).is_in_use {
+        if self.transactions.run_of(number).is_in_use {
             return;
         }
         if let Some(Waiting { client, work, .. }) = self.take_next_in_queue(number) {
-            let run = self.run_of(number);
+            let run = self.transactions.run_of(number);
             (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
             if let Some(connection) = client.and_then(|socket| self.clients.get_mut(socket)) {
                 connection.client.placement.stay_if_at_home(self.env.id, self.env.now.steady_ms);
             }
             return self.run_work(io, number, work, false);
         }
-        let Run { planned: PlannedCommands { count: planned, .. }, commands, unchanged, .. } = *self.run_of(number);
+        let Run { planned: PlannedCommands { count: planned, .. }, commands, unchanged, .. } =
+            *self.transactions.run_of(number);
         self.dispatch.borrowing.record_run(planned, commands - 1);
         if unchanged == commands {
             self.transactions.in_progress.mark_parts_unchanged(number);
@@ -282,19 +243,65 @@ impl Shard {
     }
 
     fn take_next_in_queue(&mut self, number: usize) -> Option<Waiting> {
-        let Run { queue, has_scripts, .. } = *self.run_of(number);
+        let Run { queue, has_scripts, .. } = *self.transactions.run_of(number);
         let next = self.transactions.runs.queues.get(&queue)?.first.as_ref()?;
         // Different keys may have the same fingerprint.
         let fits = next.work.is_script() == has_scripts
             && next.plan.keys().all(|key| self.transactions.in_progress.run_holds(&self.env, number, key))
-            && self.allows_runs()
-            && self.run_of(number).has_room(clock::ticks());
+            && self.gates.allows_runs(&self.env)
+            && self.transactions.run_of(number).has_room(clock::ticks());
         self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop()
+    }
+}
+
+impl Gates {
+    /// Returns whether commands may share a check-out in the node's present state.
+    pub(in crate::shard) fn allows_runs(&self, env: &Env) -> bool {
+        // Only work with its own transaction can be postponed or get BUSY.
+        !self.paused
+            && env.shared.scripting.long.busy_kind().is_none()
+            // Reads must not overtake the primary's writes in the lock queues.
+            && !env.role.is_replica()
+            // The events of local keys would overtake those of borrowed keys.
+            && !env.config.notify_keyspace_events.any()
+            && !self.cluster
+    }
+
+    /// Returns whether a client's commands may be part of a run.
+    pub(in crate::shard) fn may_join_run(&self, env: &Env, client: &Client) -> bool {
+        client.tracking.is_none() && !client.session.modes.any() && self.allows_runs(env)
+    }
+}
+
+impl Transactions {
+    /// Records the undeclared keys of a script that has ended under the transaction `number`.
+    pub(in crate::shard) fn note_undeclared_keys<'a>(&mut self, number: usize, keys: impl Iterator<Item = KeyUse<'a>>) {
+        if let Some(run) = self.in_progress.run(number) {
+            self.runs.read_ahead.record(run.queue, keys);
+        }
+    }
+
+    /// Lets no further command use a transaction, if it is a run.
+    pub(in crate::shard) fn close_run(&mut self, number: usize) {
+        if let Some(run) = self.in_progress.run(number) {
+            run.deadline = 0;
+        }
+    }
+
+    /// Keeps a transaction whose work has ended, if it is a run. Returns whether it is.
+    pub(super) fn keep_for_run(&mut self, number: usize) -> bool {
+        let Some(run) = self.in_progress.run(number) else { return false };
+        debug_assert!(run.is_in_use, "work ends its transaction once");
+        run.is_in_use = false;
+        if self.runs.current != Some(number) {
+            self.runs.idle.push_back(number);
+        }
+        true
     }
 
     /// Returns the state of a transaction that is known to be a run.
     pub(in crate::shard) fn run_of(&mut self, number: usize) -> &mut Run {
-        match self.transactions.in_progress.run(number) {
+        match self.in_progress.run(number) {
             Some(run) => run,
             None => unreachable!("transaction {number} is not a run"),
         }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use super::coldness::Coldness;
 use super::{Evictor, Stop, own_report, reports};
 use crate::base::swarm::{rare_path, threshold};
+use crate::shard::data::Data;
 use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_PER_TURN};
-use crate::shard::{Message, Notice, Shard, ShardIo};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 
 /// The time after which a shard tries again while its keys are locked.
 const BLOCKED_RETRY_MS: u64 = 1;
@@ -146,11 +147,13 @@ impl Shard {
             self.data.eviction.step_at_ms.get_or_insert(self.env.now.steady_ms + WAITING_RETRY_MS);
         }
     }
+}
 
+impl Data {
     /// Requests the tick for the next step.
     #[inline]
-    pub(in crate::shard) fn schedule_eviction(&self, io: &mut ShardIo) {
-        match self.data.eviction.step_at_ms.map(|due_ms| due_ms.saturating_sub(self.env.now.steady_ms)) {
+    pub(in crate::shard) fn schedule_eviction(&self, env: &Env, io: &mut ShardIo) {
+        match self.eviction.step_at_ms.map(|due_ms| due_ms.saturating_sub(env.now.steady_ms)) {
             None => {}
             Some(0) => io.tick_again(),
             Some(ms) => io.wake_within(Duration::from_millis(ms)),

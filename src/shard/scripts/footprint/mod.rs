@@ -399,7 +399,7 @@ impl Shard {
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
         self.return_tables(io, &mut footprint.loans);
         if let Some(number) = footprint.transaction.filter(|_| footprint.databases.len() > 1) {
-            self.close_run(number);
+            self.transactions.close_run(number);
         }
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
