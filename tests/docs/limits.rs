@@ -448,7 +448,7 @@ fn groups() -> Table {
         )
         .row("host names with a last answer", group::MAX_KNOWN_NAMES, "The oldest without a connection is forgotten.")
         .row(
-            "connections beyond `maxclients`, for the members' links",
+            "connections beyond `maxclients`, for the members' links and TLS handshakes",
             format!("{}, for {} s each", shard::RESERVED_CONNECTIONS, shard::RESERVE_TIMEOUT_MS / 1000),
             "The oldest is refused. A client is refused at its first command.",
         )

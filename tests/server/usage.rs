@@ -41,7 +41,9 @@ fn each_key_counts_once_under_its_longest_common_prefix() {
     assert!(listed(&report, "prefixes", "keys-without-ttl").contains("shop:user:=20000 shop:{cart}:=0"));
     assert_eq!(listed(&report, "types", "keys"), "list=1 string=29000 hash=1000");
     assert_eq!(column(&report, "largest-keys", "bytes")[0], ("jobs".into(), conn.ok("MEMORY USAGE jobs").int() as f64));
-    wait_until("the steps give the same report", || conn.ok("MEMORY PREFIXES STEP").get("types") == report.get("types"));
+    wait_until("the steps give the same report", || {
+        conn.ok("MEMORY PREFIXES STEP").get("types") == report.get("types")
+    });
     assert!(conn.cmd("MEMORY PREFIXES ALL").is_error());
 }
 

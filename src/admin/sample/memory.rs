@@ -25,7 +25,9 @@ pub(super) fn panels(report: &Reply) -> [Panel; 3] {
         let cells = [name(key), count(figure(key, "db")), printable(bulk(entry(key, "type"))), bytes(size(key))];
         Row::new(cells).with_bar(size(key), total)
     };
-    let kind = |kind: &Reply| Row::new([name(kind), count(figure(kind, "keys")), bytes(size(kind))]).with_bar(size(kind), total);
+    let kind = |kind: &Reply| {
+        Row::new([name(kind), count(figure(kind, "keys")), bytes(size(kind))]).with_bar(size(kind), total)
+    };
     let shown = prefixes.iter().enumerate().filter(|(rank, it)| *rank < MAX_ROWS || reads(it) > all_reads * BUSY_SHARE);
     [
         panel(shown.map(|(_, prefix)| prefix_row(prefix).with_bar(size(prefix), total)).collect()),

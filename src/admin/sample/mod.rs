@@ -43,7 +43,17 @@ const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
 const SLOWLOG_COMMAND: [&str; 3] = ["SLOWLOG", "GET", "64"];
 const INFO_COMMAND: [&str; 3] = ["INFO", "default", "commandstats"];
 /// The sampler's commands, which would dominate the times of a quiet node.
-const OWN_COMMANDS: [&str; 9] = ["info", "latency|histogram", "slowlog|get", "hotkeys|get", "hotkeys|start", "client|list", "memory|prefixes", "auth", "hello"];
+const OWN_COMMANDS: [&str; 9] = [
+    "info",
+    "latency|histogram",
+    "slowlog|get",
+    "hotkeys|get",
+    "hotkeys|start",
+    "client|list",
+    "memory|prefixes",
+    "auth",
+    "hello",
+];
 
 /// Summarises the node's group and its cluster of groups, as far as it has them.
 pub(super) fn headlines(info: &Info) -> Vec<Headline> {
@@ -114,7 +124,14 @@ impl Sampler {
         frame.latency_problem = latency.clone().err().unwrap_or_default();
         let latency_us = latency.ok().flatten();
         if let Some(operations) = now.rate(before, "total_commands_processed") {
-            frame.history.push(Point { unix_ms: (now.unix_seconds() * 1000.0) as u64, operations, errors: now.rate(before, "total_error_replies").unwrap_or(0.0), latency_us, memory_bytes: now.number("used_memory"), hit_rate: now.hit_rate(before) });
+            frame.history.push(Point {
+                unix_ms: (now.unix_seconds() * 1000.0) as u64,
+                operations,
+                errors: now.rate(before, "total_error_replies").unwrap_or(0.0),
+                latency_us,
+                memory_bytes: now.number("used_memory"),
+                hit_rate: now.hit_rate(before),
+            });
             frame.history.drain(..frame.history.len().saturating_sub(MAX_POINTS));
         }
         frame.summary = node::summary(&now);
@@ -205,7 +222,11 @@ fn bulk(reply: &Reply) -> &[u8] {
 }
 
 fn number(reply: &Reply) -> f64 {
-    if let Reply::Int(number) = reply { *number as f64 } else { reply.text().and_then(|text| text.parse().ok()).unwrap_or(0.0) }
+    if let Reply::Int(number) = reply {
+        *number as f64
+    } else {
+        reply.text().and_then(|text| text.parse().ok()).unwrap_or(0.0)
+    }
 }
 
 /// A line of `name=value` pairs, and the separator between pairs.
@@ -229,7 +250,14 @@ mod tests {
     fn slow_panel(commands: &[&[&str]]) -> Panel {
         let logged = |words: &&[&str]| {
             let words = words.iter().map(|word| Reply::Bulk(word.as_bytes().to_vec())).collect();
-            Reply::Array(vec![Reply::Int(0), Reply::Int(1), Reply::Int(20_000), Reply::Array(words), Reply::Null, Reply::Null])
+            Reply::Array(vec![
+                Reply::Int(0),
+                Reply::Int(1),
+                Reply::Int(20_000),
+                Reply::Array(words),
+                Reply::Null,
+                Reply::Null,
+            ])
         };
         slow_commands(&Reply::Array(commands.iter().map(logged).collect()), 2.0)
     }

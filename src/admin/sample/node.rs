@@ -141,7 +141,11 @@ pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_u
         figure(
             "Clients",
             count(now.number("connected_clients")),
-            format!("{} blocked, {}/s out", count(now.number("blocked_clients")), format_or_dash(rate("total_net_output_bytes"), bytes)),
+            format!(
+                "{} blocked, {}/s out",
+                count(now.number("blocked_clients")),
+                format_or_dash(rate("total_net_output_bytes"), bytes)
+            ),
         ),
     ]
 }

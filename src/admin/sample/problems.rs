@@ -34,10 +34,26 @@ const ERROR_CODES: Rules = &[
 ];
 
 const COUNTERS: Rules = &[
-    ("rejected_connections", "Connections are refused", "Close idle clients or raise maxclients. Check protected-mode."),
-    ("evicted_clients", "Clients are closed for their memory", "The log names them. Raise maxmemory-clients, or leave more memory above maxmemory."),
-    ("client_output_buffer_limit_disconnections", "Clients that read too slowly are closed", "The log names them. Speed them up, or raise client-output-buffer-limit."),
-    ("client_query_buffer_limit_disconnections", "Clients with oversized requests are closed", "The log names them. Send less at once, or raise client-query-buffer-limit."),
+    (
+        "rejected_connections",
+        "Connections are refused",
+        "Close idle clients or raise maxclients. Check protected-mode.",
+    ),
+    (
+        "evicted_clients",
+        "Clients are closed for their memory",
+        "The log names them. Raise maxmemory-clients, or leave more memory above maxmemory.",
+    ),
+    (
+        "client_output_buffer_limit_disconnections",
+        "Clients that read too slowly are closed",
+        "The log names them. Speed them up, or raise client-output-buffer-limit.",
+    ),
+    (
+        "client_query_buffer_limit_disconnections",
+        "Clients with oversized requests are closed",
+        "The log names them. Send less at once, or raise client-query-buffer-limit.",
+    ),
 ];
 
 const WAITS: Rules = &[
@@ -60,7 +76,8 @@ impl Problems {
     pub(super) fn update(&mut self, now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Vec<Problem> {
         let (time, mut problems) = (now.unix_seconds(), states(now));
         let mut note = |text, details, remedy| self.events.insert(text, (details, remedy, time));
-        let errors = ERROR_CODES.iter().map(|rule| (rule, now.rate_in_line(before, &format!("errorstat_{}", rule.0), "count")));
+        let errors =
+            ERROR_CODES.iter().map(|rule| (rule, now.rate_in_line(before, &format!("errorstat_{}", rule.0), "count")));
         let counted = COUNTERS.iter().map(|rule| (rule, now.rate(before, rule.0).unwrap_or(0.0)));
         for (&(_, text, remedy), rate) in errors.chain(counted).filter(|(_, rate)| *rate > 0.0) {
             note(text, format!("{} per second", rate.ceil()), remedy);
@@ -127,7 +144,10 @@ mod tests {
         assert_eq!(at(2, "errorstat_OOM:count=9"), "Writes are refused with OOM (4 per second).");
         assert_eq!(at(9, "errorstat_OOM:count=9"), "Writes are refused with OOM (last 7 s ago).");
         assert_eq!(at(62, "write_wait_disk:usec=1"), "");
-        assert_eq!(at(63, "write_wait_disk:usec=500001"), "Writers wait for the append-only file (50.0 % of the time).");
+        assert_eq!(
+            at(63, "write_wait_disk:usec=500001"),
+            "Writers wait for the append-only file (50.0 % of the time)."
+        );
         assert_eq!(at(200, "role:master\nsync_full:1\nconnected_slaves:0"), "This primary has lost its replicas.");
     }
 }

@@ -1,6 +1,8 @@
 //! Lays out a frame (one sample of console data) as lines of text. Every character is one column wide.
 
-use crate::admin::sample::frame::{Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share};
+use crate::admin::sample::frame::{
+    Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share,
+};
 
 const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.

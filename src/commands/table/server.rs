@@ -367,7 +367,11 @@ const MEMORY: &[Command] = &[
     memory("malloc-stats", 2).about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Returns the statistics of the allocator."),
     memory("prefixes", -2)
         .flags(Flags::NOSCRIPT.or(Flags::SKIP_SLOWLOG))
-        .about("8.8.0", "O(N) where N is the number of keys.", "Returns the memory by key prefix, and the largest keys.")
+        .about(
+            "8.8.0",
+            "O(N) where N is the number of keys.",
+            "Returns the memory by key prefix, and the largest keys.",
+        )
         .syntax("[STEP]"),
     memory("purge", 2)
         .about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Gives unused memory back to the system.")

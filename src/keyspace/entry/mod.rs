@@ -448,10 +448,10 @@ impl Entry {
 
     /// Returns the size that MEMORY USAGE reports.
     pub(super) fn usage_bytes(&self) -> usize {
-/// Table overhead per entry: a pointer and a fingerprint byte.
-const TABLE_SLOT_BYTES: usize = 9;
-self.heap_bytes() + TABLE_SLOT_BYTES
-}
+        /// Table overhead per entry: a pointer and a fingerprint byte.
+        const TABLE_SLOT_BYTES: usize = 9;
+        self.heap_bytes() + TABLE_SLOT_BYTES
+    }
 
     /// Returns the total size of the entry's allocations, rounded as the allocator rounds them.
     pub fn heap_bytes(&self) -> usize {

@@ -42,7 +42,8 @@ impl Keyspace {
             for (number, last) in segments(table, from, until) {
                 let segment = table.segment(number);
                 let is_whole = last & !segment.varying_bits_mask() >= from && last <= until;
-                let is_inside = |entry: &&Entry| is_whole || (from..=until).contains(&self.hasher.position(entry.key()));
+                let is_inside =
+                    |entry: &&Entry| is_whole || (from..=until).contains(&self.hasher.position(entry.key()));
                 segment.iter().for_each(Entry::prefetch_header);
                 segment.iter().filter(is_inside).for_each(|entry| collector.add(db, entry));
             }
@@ -53,5 +54,7 @@ impl Keyspace {
 
 /// Iterates over the segments that overlap a range of positions, each with its last position.
 fn segments(table: &Table, from: u64, until: u64) -> impl Iterator<Item = (u32, u64)> {
-    std::iter::successors(Some(table.segment_at(from)), move |&(_, last)| (last < until).then(|| table.segment_at(last + 1)))
+    std::iter::successors(Some(table.segment_at(from)), move |&(_, last)| {
+        (last < until).then(|| table.segment_at(last + 1))
+    })
 }

@@ -51,7 +51,9 @@ impl Counts {
     /// Returns the largest share that these counts have of `total`. `max` ignores the NaN of an empty total.
     fn share_of(&self, total: &Counts) -> f64 {
         let reads = (self.hits + self.misses) / (total.hits + total.misses);
-        [self.keys / total.keys, self.bytes / total.bytes, reads, self.evictions / total.evictions].into_iter().fold(0.0, f64::max)
+        [self.keys / total.keys, self.bytes / total.bytes, reads, self.evictions / total.evictions]
+            .into_iter()
+            .fold(0.0, f64::max)
     }
 }
 
@@ -92,7 +94,8 @@ fn prefixes_of(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let head = &key[..key.len().min(MAX_PREFIX_BYTES)];
     let is_strong = |byte: &u8| matches!(byte, b':' | b'/' | b'|');
     let has_strong = head.iter().skip(1).any(is_strong);
-    let ends = move |at: &usize| if has_strong { is_strong(&head[*at]) } else { matches!(head[*at], b'_' | b'-' | b'.') };
+    let ends =
+        move |at: &usize| if has_strong { is_strong(&head[*at]) } else { matches!(head[*at], b'_' | b'-' | b'.') };
     (1..head.len()).filter(ends).take(MAX_PREFIX_LEVELS).map(move |at| &head[..=at])
 }
 
@@ -154,7 +157,8 @@ impl Tally {
             let outer = prefixes_of(name.text()).filter(|it| *it != name.text() && rows.contains_key(*it)).last();
             if let Some(outer) = rows.get_mut(outer.unwrap_or_default()) {
                 // What remains of equal sums is a rounding error.
-                *outer = outer.combine(*counts, |all, part| Some(all - part).filter(|rest| *rest > all * 1e-9).unwrap_or(0.0));
+                *outer = outer
+                    .combine(*counts, |all, part| Some(all - part).filter(|rest| *rest > all * 1e-9).unwrap_or(0.0));
             }
         }
         let used = rows.into_iter().filter(|(_, counts)| *counts != Counts::default());

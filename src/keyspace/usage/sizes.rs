@@ -42,7 +42,8 @@ impl fmt::Display for KeySizes {
         };
         f.write_str("# Keysizes\r\n")?;
         self.0.iter().try_for_each(|((db, kind), histogram)| {
-            let buckets: Vec<String> = histogram.iter().enumerate().filter(|(_, keys)| **keys > 0).map(bucket).collect();
+            let buckets: Vec<String> =
+                histogram.iter().enumerate().filter(|(_, keys)| **keys > 0).map(bucket).collect();
             write!(f, "db{db}_distrib_{}:{}\r\n", NAMES[*kind], buckets.join(","))
         })
     }
