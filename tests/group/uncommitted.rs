@@ -282,10 +282,13 @@ fn without_a_lease_only_commands_about_the_server_are_answered() {
     }
     let commands = "PING; INFO; ROLE; GROUP STATUS; CONFIG GET port; REPLCONF capa psync2; WATCH a b c";
     run(&mut tracker, commands);
-    connect(&fixture, "EVAL return(1) 0; SCRIPT LOAD return(2); SUBSCRIBE c; PING");
+    connect(&fixture, "EVAL return(1) 0; SUBSCRIBE c; PING");
+    let mut loader = connect(&fixture, "PING");
+    send(&mut loader, "SCRIPT LOAD return(2)");
+    assert!(are_silent([&loader]), "SCRIPT LOAD is confirmed without a majority");
 
     fixture.resume_followers();
-    readers.iter_mut().for_each(|reader| assert!(!reader.read().expect("a reply").is_error()));
+    readers.iter_mut().chain([&mut loader]).for_each(|conn| assert!(!conn.read().expect("a reply").is_error()));
 }
 
 #[test]
