@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} rejects connections"}
       - alert: BasaltRefusesCommands
-        expr: rate(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|READONLY|NOQUORUM|CLUSTERDOWN|BUSY"}[1m]) > 0
+        expr: rate(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|READONLY|NOQUORUM|CLUSTERDOWN|BUSY|LOADING"}[1m]) > 0
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} refuses commands with {{ $labels.err }}"}

@@ -31,11 +31,13 @@ impl<S: Read + Write + Send> Stream for S {}
 pub(crate) struct Client {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
+    /// The number of error replies so far.
+    pub errors: u32,
 }
 
 impl Client {
     pub(crate) fn from_stream(stream: impl Read + Write + Send + 'static) -> Client {
-        Client { stream: Box::new(stream), input: Vec::new() }
+        Client { stream: Box::new(stream), input: Vec::new(), errors: 0 }
     }
 
     /// Authenticates with AUTH. Fails with `PermissionDenied` if the node rejects the credentials.
@@ -95,6 +97,7 @@ impl Client {
             };
             if let Some((reply, len)) = parsed {
                 self.input.drain(..len);
+                self.errors += u32::from(matches!(reply, Reply::Error(_)));
                 return Ok(match reply {
                     // Strip control characters, because the tools print errors to a terminal.
                     Reply::Error(text) => Reply::Error(text.replace(char::is_control, "?")),

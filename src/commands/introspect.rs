@@ -442,7 +442,7 @@ mod tests {
         assert!(all.starts_with(&format!("*{} ", Commands::new().count())));
         assert!(all.contains("$11 client|kill"));
         assert_eq!(resp2_reply("command list filterby pattern STRLE*"), "*1 $6 strlen");
-        assert_eq!(resp2_reply("command list filterby pattern memory|p*"), "*1 $12 memory|purge");
+        assert_eq!(resp2_reply("command list filterby pattern memory|pu*"), "*1 $12 memory|purge");
         assert_eq!(resp2_reply("command list FILTERBY aclcat nosuch"), "*0");
         assert_eq!(resp2_reply("command list filterby aclcat @read"), "*0");
         assert_eq!(resp2_reply("command list filterby module x"), "*0");

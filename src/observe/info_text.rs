@@ -267,6 +267,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "sync_repair": "{}", links.sync_repair;
         "sync_repair_err": "{}", links.sync_repair_err;
         "sync_repair_keys": "{}", links.sync_repair_keys;
+        "replica_disconnections": "{}", links.replica_disconnections;
         "expired_keys": "{}", counters.expired_keys;
         "expired_subkeys": "{}", counters.expired_fields;
         "expired_stale_perc": "{:.2}", gauges.expired_stale_percent;

@@ -62,6 +62,8 @@ pub(crate) struct Counters {
     pub sync_repair: u64,
     pub sync_repair_err: u64,
     pub sync_repair_keys: u64,
+    /// The ended links of online replicas. Members of a group and tools that fetch a snapshot do not count.
+    pub replica_disconnections: u64,
     /// The bytes received from a primary. `output_bytes` counts those sent to replicas.
     pub input_bytes: u64,
     pub output_bytes: u64,

@@ -45,7 +45,7 @@ fn a_forbidden_command_costs_only_its_panel() {
     server.conn().ok("ACL SETUSER viewer on >secret +info");
     let text = frame(top(&server).args(["--user", "viewer"]).env("REDISCLI_AUTH", "secret"));
     assert_eq!(text.matches("NOPERM").count(), 9, "six tables and three charts in {text}");
-    assert!(text.contains("this node"), "{text}");
+    assert!(text.contains("this node") && text.contains(" 0 errors/s"), "{text}");
     server.conn().ok("CONFIG SET requirepass secret");
     let refused = top(&server).output().unwrap();
     assert!(!refused.status.success() && refused.stderr.starts_with(b"NOAUTH"), "{refused:?}");

@@ -35,16 +35,41 @@ fn each_key_counts_once_under_its_longest_common_prefix() {
     repeat(&mut conn, 9000, "SET shop:{cart}:# x EX 1000");
     conn.ok("SELECT 3");
     repeat(&mut conn, 1000, "HSET task-meta-# a b");
-    repeat(&mut conn, 3000, &format!("RPUSH jobs #{}", "x".repeat(1000)));
+    repeat(&mut conn, 300, "RPUSH jobs #");
     let report = conn.ok("MEMORY PREFIXES");
-    assert_eq!(listed(&report, "prefixes", "keys"), "=1 shop:user:=20000 shop:{cart}:=9000 task-meta-=1000");
+    assert_eq!(listed(&report, "prefixes", "keys"), "shop:user:=20000 shop:{cart}:=9000 task-meta-=1000 =1");
     assert!(listed(&report, "prefixes", "keys-without-ttl").contains("shop:user:=20000 shop:{cart}:=0"));
-    assert_eq!(listed(&report, "types", "keys"), "list=1 string=29000 hash=1000");
+    assert_eq!(listed(&report, "types", "keys"), "string=29000 hash=1000 list=1");
     assert_eq!(column(&report, "largest-keys", "bytes")[0], ("jobs".into(), conn.ok("MEMORY USAGE jobs").int() as f64));
     wait_until("the steps give the same report", || {
         conn.ok("MEMORY PREFIXES STEP").get("types") == report.get("types")
     });
     assert!(conn.cmd("MEMORY PREFIXES ALL").is_error());
+    conn.ok("FLUSHALL");
+    assert_eq!(listed(&conn.ok("MEMORY PREFIXES STEP"), "types", "keys"), "");
+}
+
+#[test]
+fn prefixes_are_found_in_the_names_of_common_frameworks() {
+    let (_server, mut conn) = start();
+    let prefixes = ["app:prod:v2:user:", "app:prod:v2:cart:", "cache_", ":1:views.cache_page.", "https://a.org/p/"];
+    prefixes.iter().for_each(|prefix| repeat(&mut conn, 500, &format!("SET {prefix}#:data x")));
+    repeat(&mut conn, 5, "SETRANGE app:report:# 100000 x");
+    let rows = column(&conn.ok("MEMORY PREFIXES"), "prefixes", "keys");
+    assert!(prefixes.iter().all(|prefix| rows.iter().any(|row| row.0 == *prefix && row.1 > 495.0)), "{rows:?}");
+    assert_eq!(rows[0], ("app:report:".into(), 5.0));
+}
+
+#[test]
+fn a_pass_follows_slots_that_move_between_shards() {
+    let (server, mut conn) = start();
+    repeat(&mut conn, 30_000, "SET k:# x");
+    let mut mover = server.conn();
+    for slots in ["1 16382 1", "8000 384 8000", "16000 0 384"].repeat(10) {
+        conn.send(&["MEMORY", "PREFIXES"]).unwrap();
+        mover.ok(&format!("DEBUG CORE-SLOTS {slots}"));
+        assert_eq!(listed(&conn.read().unwrap(), "prefixes", "keys"), "k:=30000");
+    }
 }
 
 #[test]
@@ -83,14 +108,12 @@ fn a_user_sees_only_the_names_that_it_may_read() {
     conn.ok("MSET own:1 x secret:1 xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx");
     conn.ok("ACL SETUSER app on nopass +@all ~own:* %W~secret:*");
     conn.ok("AUTH app x");
-    let plain = conn.ok("MEMORY PREFIXES");
-    conn.ok("MULTI");
-    conn.ok("MEMORY PREFIXES");
-    for report in [plain, conn.ok("EXEC").items().remove(0)] {
-        assert_eq!(listed(&report, "prefixes", "keys"), "=1 own:=1");
-        assert_eq!(listed(&report, "largest-keys", "db"), "own:1=0");
-    }
+    let report = conn.ok("MEMORY PREFIXES");
+    assert_eq!(listed(&report, "prefixes", "keys"), "=1 own:=1");
+    assert_eq!(listed(&report, "largest-keys", "db"), "own:1=0");
     assert!(conn.argv(&["EVAL", "return redis.call('MEMORY', 'PREFIXES')", "0"]).is_error());
+    conn.ok("ACL SETUSER app -@dangerous");
+    assert!(conn.cmd("MEMORY PREFIXES").text().starts_with("NOPERM"));
 }
 
 /// The format is that of Redis 8.8.

@@ -219,6 +219,7 @@ pub(super) const INFO: &[Metric] = &[
     counter("sync_repair", "basalt_replica_repairs_total"),
     counter("sync_repair_err", "basalt_replica_repairs_denied_total"),
     counter("sync_repair_keys", "basalt_replica_repaired_keys_total"),
+    counter("replica_disconnections", "basalt_replica_disconnections_total"),
     gauge("journal_pending_bytes", "basalt_journal_pending_bytes"),
     // CPU
     counter("used_cpu_sys", "redis_cpu_sys_seconds_total"),

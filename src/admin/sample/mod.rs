@@ -101,7 +101,7 @@ impl Sampler {
         Ok(&self.frame)
     }
 
-    fn update(&mut self, client: &mut Client, now: InfoSnapshot) -> io::Result<()> {
+    fn update(&mut self, client: &mut Client, mut now: InfoSnapshot) -> io::Result<()> {
         if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
             *self = Sampler::default();
         }
@@ -109,6 +109,7 @@ impl Sampler {
         // next sample then does not repeat that query.
         let turn = self.samples;
         self.samples += 1;
+        client.errors = 0;
         if turn == 1 || turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
             self.clients_panel = panel(self.clients.sample(client, &now))?;
         }
@@ -153,6 +154,8 @@ impl Sampler {
             (Topic::HotKeys, hot),
             (Topic::Clients, self.clients_panel.clone()),
         ]);
+        // The refusals of these queries are not the application's errors.
+        now.add("total_error_replies", client.errors.into());
         self.before = Some(now);
         Ok(())
     }

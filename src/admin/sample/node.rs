@@ -27,6 +27,10 @@ impl InfoSnapshot {
         self.text(name).parse().unwrap_or_default()
     }
 
+    pub(super) fn add(&mut self, name: &str, amount: f64) {
+        self.0.insert(name.into(), (self.number(name) + amount).to_string());
+    }
+
     pub(super) fn unix_seconds(&self) -> f64 {
         self.number("server_time_usec") / 1e6
     }
@@ -141,11 +145,7 @@ pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_u
         figure(
             "Clients",
             count(now.number("connected_clients")),
-            format!(
-                "{} blocked, {}/s out",
-                count(now.number("blocked_clients")),
-                format_or_dash(rate("total_net_output_bytes"), bytes)
-            ),
+            format!("{} blocked", count(now.number("blocked_clients"))),
         ),
     ]
 }
@@ -178,7 +178,8 @@ pub(super) fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel
             [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
         Row { bar: load.or(Some(0.0)), is_alarming: load > Some(CPU_ALARM_THRESHOLD), ..Row::new(cells) }
     };
-    Panel { note: "one thread each".into(), rows: now.shards().enumerate().map(row).collect() }
+    let note = format!("one thread each; {}/s out", format_or_dash(now.rate(before, "total_net_output_bytes"), bytes));
+    Panel { note, rows: now.shards().enumerate().map(row).collect() }
 }
 
 /// Builds the replication panel: this node, its primary above and its replicas below. No other node is queried.

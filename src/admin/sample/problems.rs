@@ -23,7 +23,11 @@ const FAILED_STATUS: Rules = &[
 ];
 
 const ERROR_CODES: Rules = &[
-    ("OOM", "Writes are refused with OOM", "Raise maxmemory, delete keys, or set maxmemory-policy to allkeys-lru."),
+    (
+        "OOM",
+        "Writes are refused with OOM",
+        "Raise maxmemory, delete keys, or, if any key may go, set maxmemory-policy to allkeys-lru.",
+    ),
     ("MISCONF", "Writes are refused with MISCONF", "They resume once the node can write its files."),
     ("NOREPLICAS", "Writes are refused with NOREPLICAS", "Restore the replicas, or lower min-replicas-to-write."),
     ("READONLY", "Writes are refused with READONLY", "Connect these clients to the primary."),
@@ -34,10 +38,11 @@ const ERROR_CODES: Rules = &[
 ];
 
 const COUNTERS: Rules = &[
+    ("replica_disconnections", "A replica has disconnected", CHECK_REPLICA),
     (
         "rejected_connections",
         "Connections are refused",
-        "Close idle clients or raise maxclients. Check protected-mode.",
+        "Close idle clients or raise maxclients. Below that limit, check protected-mode.",
     ),
     (
         "evicted_clients",
@@ -88,10 +93,6 @@ impl Problems {
                 note(text, format!("{} of the time", percent(share.min(1.0))), remedy);
             }
         }
-        let replicas = now.number("connected_slaves");
-        if replicas > 0.0 && before.is_some_and(|before| before.number("connected_slaves") > replicas) {
-            note("A replica has disconnected", format!("{replicas} left"), CHECK_REPLICA);
-        }
         self.events.retain(|_, (.., at)| (0.0..EVENT_SECONDS).contains(&(time - *at)));
         problems.extend(self.events.iter().map(|(text, (details, remedy, at))| {
             let details = if *at < time { format!("last {} ago", age(time - at)) } else { details.clone() };
@@ -104,7 +105,7 @@ impl Problems {
 /// Returns the problems that last until they are repaired.
 fn states(now: &InfoSnapshot) -> Vec<Problem> {
     let failed = FAILED_STATUS.iter().map(|&(name, text, remedy)| (now.text(name) == "err", text, remedy));
-    let had_replicas = now.text("role") == "master" && now.number("sync_full") + now.number("sync_partial_ok") > 0.0;
+    let had_replicas = now.text("role") == "master" && now.number("replica_disconnections") > 0.0;
     let links = [
         (
             now.text("master_link_status") == "down" && now.text("master_sync_in_progress") != "1",
@@ -122,7 +123,8 @@ fn states(now: &InfoSnapshot) -> Vec<Problem> {
             CHECK_REPLICA,
         ),
     ];
-    let all = failed.chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
+    let loading = (now.text("loading") == "1", "Commands are refused while the data loads", "Wait for the load.");
+    let all = failed.chain([loading]).chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
     all.filter(|(applies, ..)| *applies).map(|(_, text, remedy)| Problem { text: format!("{text}."), remedy }).collect()
 }
 
@@ -148,6 +150,7 @@ mod tests {
             at(63, "write_wait_disk:usec=500001"),
             "Writers wait for the append-only file (50.0 % of the time)."
         );
-        assert_eq!(at(200, "role:master\nsync_full:1\nconnected_slaves:0"), "This primary has lost its replicas.");
+        assert_eq!(at(200, "role:master\nsync_full:1"), "", "a backup is no replica");
+        assert!(at(201, "role:master\nreplica_disconnections:1").starts_with("This primary has lost its replicas."));
     }
 }

@@ -19,6 +19,7 @@ const CHARTS: [Chart; 6] = [
     Chart::Latency("p50", 0),
     Chart::Latency("p99.9", 2),
 ];
+const MIN_HEIGHT_FOR_ALL_CHARTS: usize = 30;
 const MIN_HEIGHT_FOR_FULL_LAYOUT: usize = 48;
 const SPARKLINE_CHARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
@@ -91,7 +92,8 @@ pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> 
     lines.extend(frame.group.iter().chain(&frame.cluster).flat_map(|each| headline(each, width)));
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
-    for row in CHARTS.chunks(panels_per_row(width)) {
+    let charts = if height < MIN_HEIGHT_FOR_ALL_CHARTS { &CHARTS[..2] } else { &CHARTS };
+    for row in charts.chunks(panels_per_row(width)) {
         lines.extend(side_by_side(row, width, |each, width| vec![chart(frame, *each, width)]));
     }
     let room = height.saturating_sub(lines.len());

@@ -366,7 +366,8 @@ const MEMORY: &[Command] = &[
     memory("doctor", 2).about("4.0.0", COMPLEXITY_O1, "Explains the use of memory in words."),
     memory("malloc-stats", 2).about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Returns the statistics of the allocator."),
     memory("prefixes", -2)
-        .flags(Flags::NOSCRIPT.or(Flags::SKIP_SLOWLOG))
+        .flags(Flags::NOSCRIPT.or(Flags::NO_MULTI).or(Flags::SKIP_SLOWLOG))
+        .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
         .about(
             "8.8.0",
             "O(N) where N is the number of keys.",

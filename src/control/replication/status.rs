@@ -37,6 +37,7 @@ impl Stats {
             (&mut counters.sync_repair, zero.sync_repair),
             (&mut counters.sync_repair_err, zero.sync_repair_err),
             (&mut counters.sync_repair_keys, zero.sync_repair_keys),
+            (&mut counters.replica_disconnections, zero.replica_disconnections),
             (&mut counters.input_bytes, zero.input_bytes),
             (&mut counters.output_bytes, zero.output_bytes),
             (&mut counters.output_limit_disconnections, zero.output_limit_disconnections),

@@ -8,15 +8,18 @@ use std::hash::{Hash, Hasher};
 
 use hashbrown::HashMap;
 
-pub const MAX_PREFIX_BYTES: usize = 39;
-pub const MAX_PREFIX_LEVELS: usize = 3;
+pub const MAX_PREFIX_BYTES: usize = 55;
+pub const MAX_PREFIX_LEVELS: usize = 8;
 pub const MAX_LISTED_PREFIXES: usize = 64;
+/// The most prefixes that one key adds to the table. The longer ones probably contain an ID.
+const MAX_NEW_PREFIXES: usize = 3;
 /// Fills a hash table of 256 buckets.
 const MAX_COUNTED_PREFIXES: usize = 224;
 /// The least share of the memory, keys, reads or evictions for which a prefix is listed.
 const MIN_SHARE: f64 = 0.005;
-/// A prefix within another that has fewer keys is taken for one object, such as `user:7:`.
+/// A prefix within another that has fewer keys is taken for one object, such as `user:7:`. It needs a larger share.
 const MIN_NESTED_KEYS: f64 = 32.0;
+const MIN_OBJECT_SHARE: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Counts {
@@ -88,15 +91,15 @@ impl Hash for Name {
     }
 }
 
-/// Iterates over a key's prefixes, shortest first. They end at `:`, `/` or `|`, and in a key without these at `_`, `-`
-/// or `.`.
+/// Iterates over a key's prefixes, shortest first. They end at `:`, `/` or `|`, and after a letter at `_`, `-` or `.`.
+/// Dates and IP addresses therefore stay whole.
 fn prefixes_of(key: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let head = &key[..key.len().min(MAX_PREFIX_BYTES)];
-    let is_strong = |byte: &u8| matches!(byte, b':' | b'/' | b'|');
-    let has_strong = head.iter().skip(1).any(is_strong);
-    let ends =
-        move |at: &usize| if has_strong { is_strong(&head[*at]) } else { matches!(head[*at], b'_' | b'-' | b'.') };
-    (1..head.len()).filter(ends).take(MAX_PREFIX_LEVELS).map(move |at| &head[..=at])
+    let ends = move |at: &usize| match key[*at] {
+        b':' | b'/' | b'|' => true,
+        b'_' | b'-' | b'.' => key[*at - 1].is_ascii_alphabetic(),
+        _ => false,
+    };
+    (1..key.len().min(MAX_PREFIX_BYTES)).filter(ends).take(MAX_PREFIX_LEVELS).map(move |at| &key[..=at])
 }
 
 #[derive(Clone, Debug, Default)]
@@ -108,17 +111,19 @@ pub(crate) struct Tally {
 impl Tally {
     pub(super) fn add(&mut self, key: &[u8], counts: Counts) {
         self.total.add(counts);
-        prefixes_of(key).for_each(|prefix| self.add_to(prefix, counts));
+        prefixes_of(key).filter(|prefix| self.add_to(prefix, counts)).take(MAX_NEW_PREFIXES).for_each(drop);
     }
 
-    fn add_to(&mut self, prefix: &[u8], counts: Counts) {
+    /// Returns whether the prefix is new.
+    fn add_to(&mut self, prefix: &[u8], counts: Counts) -> bool {
         if let Some(known) = self.by_prefix.get_mut(prefix) {
-            return known.add(counts);
+            known.add(counts);
+            return false;
         }
         if self.by_prefix.len() == MAX_COUNTED_PREFIXES {
             self.keep_heaviest(MAX_COUNTED_PREFIXES / 2);
         }
-        self.by_prefix.insert(Name::of(prefix), counts);
+        self.by_prefix.insert(Name::of(prefix), counts).is_none()
     }
 
     #[inline(never)]
@@ -141,16 +146,28 @@ impl Tally {
     /// Adds `other`, multiplied by `factor`.
     pub(super) fn merge(&mut self, other: &Tally, factor: f64) {
         self.total.add(other.total.times(factor));
-        other.by_prefix.iter().for_each(|(name, counts)| self.add_to(name.text(), counts.times(factor)));
+        other.by_prefix.iter().for_each(|(name, counts)| _ = self.add_to(name.text(), counts.times(factor)));
     }
 
     /// Returns the notable prefixes that `may_show`, largest first. The empty prefix has all other keys.
     pub(crate) fn into_rows(mut self, may_show: impl Fn(&[u8]) -> bool) -> Vec<(Vec<u8>, Counts)> {
         self.by_prefix.retain(|name, counts| {
             let is_object = counts.keys < MIN_NESTED_KEYS && prefixes_of(name.text()).count() > 1;
-            counts.share_of(&self.total) >= MIN_SHARE && !is_object && may_show(name.text())
+            counts.share_of(&self.total) >= if is_object { MIN_OBJECT_SHARE } else { MIN_SHARE }
+                && may_show(name.text())
         });
+        // A prefix that only leads to longer ones needs no row.
+        let own = self.without_inner_prefixes();
+        self.by_prefix.retain(|name, _| own[name].share_of(&self.total) >= MIN_SHARE);
         self.keep_heaviest(MAX_LISTED_PREFIXES);
+        let used = self.without_inner_prefixes().into_iter().filter(|(_, counts)| *counts != Counts::default());
+        let mut rows: Vec<_> = used.map(|(name, counts)| (name.text().to_vec(), counts)).collect();
+        rows.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes).then_with(|| a.0.cmp(&b.0)));
+        rows
+    }
+
+    /// Returns the counts of each prefix, and of the empty one, less those of the longer prefixes within it.
+    fn without_inner_prefixes(&self) -> HashMap<Name, Counts> {
         let mut rows = self.by_prefix.clone();
         rows.insert(Name::of(b""), self.total);
         for (name, counts) in &self.by_prefix {
@@ -161,9 +178,6 @@ impl Tally {
                     .combine(*counts, |all, part| Some(all - part).filter(|rest| *rest > all * 1e-9).unwrap_or(0.0));
             }
         }
-        let used = rows.into_iter().filter(|(_, counts)| *counts != Counts::default());
-        let mut rows: Vec<_> = used.map(|(name, counts)| (name.text().to_vec(), counts)).collect();
-        rows.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes).then_with(|| a.0.cmp(&b.0)));
         rows
     }
 }

@@ -17,6 +17,8 @@ pub(crate) struct Passes {
     pub running: Census,
     pub position: u64,
     pub complete: Option<Census>,
+    /// The node's number of keys when the running pass began.
+    pub keys: usize,
     /// When the next step is allowed.
     pub due_ms: u64,
 }

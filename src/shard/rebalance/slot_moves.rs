@@ -70,8 +70,8 @@ impl SlotMoves {
         self.phase != Phase::Idle
     }
 
-    /// Returns whether notices to key owners must wait, because keys are in transit.
-    pub(crate) fn postpones_notices(&self) -> bool {
+    /// Returns whether keys may be on any shard, so that notices to their owners must wait.
+    pub(crate) fn has_keys_in_transit(&self) -> bool {
         self.phase == Phase::Moving
     }
 

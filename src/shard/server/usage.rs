@@ -18,6 +18,8 @@ const STEP_WORK_US: usize = 20_000;
 const STEP_INTERVAL_MS: u64 = 900;
 /// The time after which a STEP ends on a busy node.
 const MAX_STEP_US: u64 = 400_000;
+/// A pass is stale once this fraction of the keys has come or gone.
+const STALE_DIVISOR: usize = 4;
 /// How often, and at most how many times, a pass asks for a slot that is moving between shards.
 const MOVE_POLL: Duration = Duration::from_millis(5);
 const MAX_MOVE_POLLS: usize = 2000;
@@ -36,7 +38,8 @@ async fn pass<C: Collector>(
         let owner = call.here(|shard, _| shard.env.slots.shard_of(slot_at(from)));
         let slice = call.on(owner, move |shard, _| {
             let began_us = clock::steady_us();
-            let last = shard.data.keyspace().collect_slice(from, &mut collector);
+            let keyspace = Some(shard.data.keyspace()).filter(|_| !shard.slot_moves.has_keys_in_transit());
+            let last = keyspace.and_then(|keyspace| keyspace.collect_slice(from, &mut collector));
             (collector, last, work_us + clock::steady_us().saturating_sub(began_us))
         });
         let last;
@@ -74,9 +77,12 @@ async fn with_watch<R: Send + 'static>(
     asked.await.ok_or(SHUTTING_DOWN)
 }
 
-/// Advances the pass that all viewers share, if a step is due.
-async fn step(call: &TaskCall) -> Result<Passes, Error> {
-    let claim = |watch: &mut Watch, now_ms: u64| {
+/// Advances the pass that all viewers share, if a step is due. Begins anew after a large change in the number of `keys`.
+async fn step(call: &TaskCall, keys: usize) -> Result<Passes, Error> {
+    let claim = move |watch: &mut Watch, now_ms: u64| {
+        if watch.passes.keys.abs_diff(keys) > keys / STALE_DIVISOR {
+            watch.passes = Passes { keys, ..Passes::default() };
+        }
         let is_due = now_ms >= watch.passes.due_ms;
         if is_due {
             watch.passes.due_ms = now_ms + STEP_INTERVAL_MS;
@@ -90,7 +96,7 @@ async fn step(call: &TaskCall) -> Result<Passes, Error> {
         let is_enough = |work_us| work_us >= max_work_us || clock::steady_us() >= end_us;
         match pass(call, std::mem::take(&mut passes.running), passes.position, is_enough).await? {
             (census, Some(next)) => (passes.running, passes.position) = (census, next),
-            (census, None) => (passes.complete, passes.position) = (Some(census), 0),
+            (census, None) => (passes.complete, passes.position, passes.keys) = (Some(census), 0, keys),
         }
         let kept = passes.clone();
         with_watch(call, 0, move |watch, _| watch.passes = kept).await?;
@@ -100,18 +106,17 @@ async fn step(call: &TaskCall) -> Result<Passes, Error> {
 
 /// MEMORY PREFIXES [STEP]
 pub(super) async fn prefixes(call: Rc<TaskCall>, user: Option<Rc<User>>) -> Result<Out, Error> {
-    let (mut census, is_complete) = match call.args().len() {
-        2 => (pass(&call, Census::default(), 0, |_| false).await?.0, true),
-        3 if call.args().is(2, "step") => match step(&call).await? {
-            Passes { complete: Some(census), .. } => (census, true),
-            Passes { running, .. } => (running, false),
-        },
+    let (scanned, mut census) = match call.args().len() {
+        2 => (1.0, pass(&call, Census::default(), 0, |_| false).await?.0),
+        3 if call.args().is(2, "step") => {
+            let keys = call.on_live(|shard, _| shard.data.key_count()).await.iter().sum();
+            match step(&call, keys).await? {
+                Passes { complete: Some(census), .. } => (1.0, census),
+                Passes { mut running, .. } => (running.extrapolate(keys), running),
+            }
+        }
         _ => return Err(Error::Syntax),
     };
-    let mut scanned = 1.0;
-    if !is_complete {
-        scanned = census.extrapolate(call.on_live(|shard, _| shard.data.key_count()).await.iter().sum());
-    }
     for &shard in call.live().iter() {
         let add_rates = move |watch: &mut Watch, now_ms| {
             watch.add_rates_to(&mut census.prefixes, now_ms);

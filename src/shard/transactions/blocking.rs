@@ -198,7 +198,7 @@ impl Shard {
         if let Some(keys) = keys_of_move(self.data.keyspace().hasher(), &blocked) {
             self.env.shared.blocked_moves.remove(keys);
         }
-        if self.slot_moves.postpones_notices() {
+        if self.slot_moves.has_keys_in_transit() {
             self.slot_moves.postpone_unblocked(waiter);
             return Some(blocked);
         }

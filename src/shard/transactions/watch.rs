@@ -57,7 +57,7 @@ impl Shard {
         if watched.is_empty() {
             return;
         }
-        if self.slot_moves.postpones_notices() {
+        if self.slot_moves.has_keys_in_transit() {
             return self.slot_moves.postpone_unwatched(watched);
         }
         let parts = by_shard(watched, &self.env.slots);

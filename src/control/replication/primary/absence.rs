@@ -105,6 +105,7 @@ impl Primary {
     /// Keeps the stream for a replica whose link has closed.
     pub(super) fn reserve_for_replica(&mut self, link: &Link, now_ms: u64) {
         if let Some(offset) = resume_offset(link) {
+            self.counters.replica_disconnections += 1;
             self.reserve(Absentee::Replica(link.display()), offset, now_ms);
         }
     }

@@ -265,6 +265,7 @@ impl PrimarySide {
         status.counters.sync_repair = counters.sync_repair;
         status.counters.sync_repair_err = counters.sync_repair_err;
         status.counters.sync_repair_keys = counters.sync_repair_keys;
+        status.counters.replica_disconnections = counters.replica_disconnections;
         status.counters.framed_output += counters.framed_output;
         status.counters.output_bytes = counters.output_bytes;
         status.counters.output_limit_disconnections = counters.output_limit_disconnections;
