@@ -143,7 +143,9 @@ impl GroupCluster {
         };
         let lacking: Vec<&Entry> = self.others().filter(lacks).collect();
         let knows_all = self.routing.owners.values().map(|slots| slots.len()).sum::<usize>() == usize::from(SLOTS);
-        if !self.is_in_cluster() || lacking.is_empty() && knows_all {
+        if !self.is_in_cluster() {
+            return Some(Err("the cluster that this group has left".into()));
+        } else if lacking.is_empty() && knows_all {
             return Some(Ok(()));
         }
         let names = lacking.iter().map(|entry| format!("'{}'", entry.summary.name));

@@ -128,3 +128,9 @@ fn a_deletion_during_a_partition_is_unconfirmed_and_then_spreads() {
     cluster.settle();
     assert!(cluster.groups().all(|group| !cluster.env.users.has(group, 0)));
 }
+
+#[test]
+fn a_group_that_leaves_does_not_confirm_a_pending_deletion() {
+    // In this history, g3 deletes a user and leaves while g1 has no primary. The oracle checks every tick.
+    assert!(super::faults::run_history(71).env.oracle.violation.is_none());
+}
