@@ -3,7 +3,7 @@
 use crate::common::{Conn, Reply, Server, wait_until};
 
 fn start() -> (Server, Conn) {
-    let server = Server::basalt(&["--shards", "3", "--shards-balance", "no"]);
+    let server = Server::basalt(&["--shards", "3", "--shards-balance", "no", "--enable-debug-command", "yes"]);
     let conn = server.conn();
     (server, conn)
 }
