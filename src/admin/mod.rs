@@ -7,6 +7,7 @@
 mod arguments;
 mod backup;
 pub(crate) mod client;
+mod cluster_nodes;
 mod console;
 mod create_cluster;
 mod group_cluster;

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
+use crate::admin::cluster_nodes;
 use crate::admin::group_cluster::View;
 use crate::group::EpochId;
 use crate::slots::Ranges;
@@ -65,8 +66,7 @@ impl Node {
         if group.is_some() {
             node.read_group(&info)?;
         } else if info.get("cluster_enabled") == Some("1") {
-            let text = client.fetch("CLUSTER NODES")?;
-            node.read_cluster(&String::from_utf8_lossy(&text)).ok_or(refusal("CLUSTER NODES is malformed"))?;
+            node.read_cluster(client)?;
         }
         Ok(node)
     }
@@ -101,24 +101,14 @@ impl Node {
         Ok(())
     }
 
-    fn read_cluster(&mut self, nodes: &str) -> Option<()> {
-        for line in nodes.lines() {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let [_, address, flags, _, _, _, epoch, _, ranges @ ..] = &words[..] else { return None };
-            let (moving, owned): (Vec<&str>, _) = ranges.iter().partition(|range| range.starts_with('['));
-            if flags.contains("myself") {
-                // The keys of a slot that moves key by key are on two nodes.
-                let moving = moving.iter().filter_map(|mark| mark[1..].split('-').next());
-                self.slots = Ranges::parse(owned)?.without(&Ranges::parse(moving)?);
-                self.steps = epoch.parse::<u64>().ok()?.saturating_mul(ROUND_TRIP_STEPS);
-            } else {
-                let (host, port) = address.split('@').next()?.rsplit_once(':')?;
-                let address = Address { host: host.into(), port: port.parse().ok()? }.with_brackets();
-                self.primaries.extend((!owned.is_empty()).then(|| address.clone()));
-                self.peers.push(address);
-            }
-        }
-        Some(())
+    fn read_cluster(&mut self, client: &mut Client) -> io::Result<()> {
+        let (myself, others) = cluster_nodes::read(client)?;
+        // The keys of a slot that moves key by key are on two nodes.
+        self.slots = myself.owned.without(&myself.moving);
+        self.steps = myself.epoch.saturating_mul(ROUND_TRIP_STEPS);
+        self.primaries = others.iter().filter(|it| it.owns_slots()).map(|it| it.address.with_brackets()).collect();
+        self.peers = others.iter().map(|it| it.address.with_brackets()).collect();
+        Ok(())
     }
 
     /// Returns the slots that the node has had all the time since an earlier report.

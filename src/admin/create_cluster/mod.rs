@@ -12,10 +12,10 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::client::{Address, Client, Info, NODE_PORT, Options, at, refusal, retry};
-use super::group_cluster;
+use super::{cluster_nodes, group_cluster};
 use crate::base::sys;
 use crate::slots::SLOTS;
-use plan::{Entry, Node, Shape};
+use plan::{Node, Shape};
 
 /// With fewer primaries, those that survive a failure are no majority.
 const MIN_PRIMARIES_FOR_FAILOVER: usize = 3;
@@ -125,8 +125,7 @@ fn read_node<'a>(client: &mut Client, address: &'a Address) -> io::Result<Node<'
     } else if info.get("group_name").is_some() {
         return Err(refusal("it has a 'group' line, which other listed nodes lack"));
     }
-    let table = client.run("CLUSTER NODES")?;
-    let (myself, others) = table.text().and_then(parse_table).ok_or(io::Error::other("CLUSTER NODES is malformed"))?;
+    let (myself, others) = cluster_nodes::read(client)?;
     Ok(Node {
         address,
         place: info.get("availability_zone").filter(|zone| !zone.is_empty()).unwrap_or(&address.host).to_owned(),
@@ -136,26 +135,4 @@ fn read_node<'a>(client: &mut Client, address: &'a Address) -> io::Result<Node<'
         is_synchronised: info.get("master_link_status") == Some("up"),
         is_up: Info::of(client.run("CLUSTER INFO")?)?.get("cluster_state") == Some("ok"),
     })
-}
-
-/// Parses CLUSTER NODES into the node's own entry and the others. Handshakes are skipped: their IDs are made up.
-fn parse_table(text: &str) -> Option<(Entry, Vec<Entry>)> {
-    let (mut myself, mut others) = (None, Vec::new());
-    for line in text.lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let [id, address, flags, primary, _, _, epoch, _, slots @ ..] = words.as_slice() else { return None };
-        let entry = Entry {
-            id: (*id).to_owned(),
-            bus_port: address.split(['@', ',']).nth(1)?.parse().ok()?,
-            primary: (*primary != "-").then(|| (*primary).to_owned()),
-            has_epoch: *epoch != "0",
-            slots: slots.join(" "),
-        };
-        if flags.contains("myself") {
-            myself = Some(entry);
-        } else if !flags.contains("handshake") {
-            others.push(entry);
-        }
-    }
-    Some((myself?, others))
 }

@@ -9,6 +9,7 @@
 use std::iter;
 
 use crate::admin::client::Address;
+use crate::admin::cluster_nodes::Entry;
 use crate::slots::SLOTS;
 
 #[derive(Clone, Copy)]
@@ -24,26 +25,6 @@ impl Shape {
     fn ranges(self) -> impl Iterator<Item = (usize, usize)> {
         let first = move |index: usize| (2 * index * usize::from(SLOTS) + self.primaries) / (2 * self.primaries);
         (0..self.primaries).map(move |index| (first(index), first(index + 1) - 1))
-    }
-}
-
-/// A line of CLUSTER NODES.
-pub(super) struct Entry {
-    pub id: String,
-    pub bus_port: u16,
-    pub primary: Option<String>,
-    pub has_epoch: bool,
-    /// The rest of the line, including slots that are being moved.
-    pub slots: String,
-}
-
-impl Entry {
-    fn has_only(&self, (first, last): (usize, usize)) -> bool {
-        self.slots == if first == last { first.to_string() } else { format!("{first}-{last}") }
-    }
-
-    fn owns_slots(&self) -> bool {
-        self.primary.is_none() && !self.slots.is_empty()
     }
 }
 
@@ -69,7 +50,7 @@ impl Node<'_> {
     }
 
     fn is_spare(&self) -> bool {
-        self.myself.primary.is_none() && self.myself.slots.is_empty()
+        self.myself.primary.is_none() && !self.myself.owns_slots()
     }
 
     fn follows(&self, primary: &Node<'_>) -> bool {
@@ -93,9 +74,9 @@ pub(super) fn reason_to_leave_alone(nodes: &[Node<'_>], shape: Shape) -> Option<
         if myself.owns_slots() && !shape.ranges().any(|range| myself.has_only(range)) {
             return Some(format!("{address} has other slots than a new cluster would give it"));
         }
-        let is_rival = |other: &&Node<'_>| other.myself.owns_slots() && other.myself.slots == myself.slots;
+        let is_rival = |other: &&Node<'_>| other.myself.owns_slots() && other.myself.owned == myself.owned;
         if let Some(rival) = nodes[..index].iter().find(is_rival) {
-            return Some(format!("{} and {address} both have the slots {}", rival.address, myself.slots));
+            return Some(format!("{} and {address} both have the slots{}", rival.address, myself.owned));
         }
     }
     None
@@ -119,7 +100,7 @@ pub(super) fn next_steps(nodes: &[Node<'_>], shape: Shape) -> Vec<Step> {
 
 /// Distinct epochs spare the nodes a series of collisions when they meet.
 fn set_epochs(nodes: &[Node<'_>]) -> Vec<Step> {
-    let new = nodes.iter().enumerate().filter(|(_, node)| node.others.is_empty() && !node.myself.has_epoch);
+    let new = nodes.iter().enumerate().filter(|(_, node)| node.others.is_empty() && node.myself.epoch == 0);
     new.map(|(index, _)| (index, format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1))).collect()
 }
 
@@ -193,7 +174,7 @@ pub(super) fn check_complete(nodes: &[Node<'_>], shape: Shape) -> Result<(), Str
             return Err(format!("{address} does not know {} or its role", other.address));
         }
         // `cluster_state` alone is not enough, because of `cluster-require-full-coverage no`.
-        if node.table().map(|entry| count_slots(&entry.slots)).sum::<usize>() != usize::from(SLOTS) || !node.is_up {
+        if node.table().map(|entry| entry.owned.len()).sum::<usize>() != usize::from(SLOTS) || !node.is_up {
             return Err(format!("{address} does not see all slots served"));
         }
         if node.myself.primary.is_some() && !node.is_synchronised {
@@ -204,13 +185,4 @@ pub(super) fn check_complete(nodes: &[Node<'_>], shape: Shape) -> Result<(), Str
         (Some(spare), Some(owner)) => Err(format!("{} is idle while {} lacks a replica", spare.address, owner.address)),
         _ => Ok(()),
     }
-}
-
-/// Counts the slots in a text such as `0-99 200`. The marks of moving slots are not numbers and do not count.
-fn count_slots(text: &str) -> usize {
-    let len = |word: &str| {
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        Some(last.parse::<usize>().ok()?.checked_sub(first.parse().ok()?)? + 1)
-    };
-    text.split(' ').filter_map(len).sum()
 }
