@@ -6,10 +6,11 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::arguments;
-use super::client::{Client, Info, Options};
+use super::client::{Address, Client, Info, NODE_PORT, Options};
 use super::sample::headlines;
 use crate::resp::reply::Reply;
 
+const LEVELS: [&str; 4] = ["alive", "ready", "primary", "redundant"];
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
   A member of a group also needs a quorum, and must have caught up and got its vote.
@@ -26,13 +27,8 @@ pub(super) fn command() -> Command {
         .about(
             "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
         )
-        .arg(
-            Arg::new("level")
-                .value_parser(["alive", "ready", "primary", "redundant"])
-                .default_value("ready")
-                .help(LEVELS_HELP),
-        )
-        .arg(arguments::node("The node, after the level"))
+        .arg(Arg::new("level").default_value("ready").help(LEVELS_HELP))
+        .arg(arguments::node("The node. Without a level, it needs its port"))
         .arg(Arg::new("service").long("service").value_name("NAME").requires("pods").help(SERVICE_HELP))
         .arg(
             Arg::new("pods")
@@ -45,8 +41,7 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
-    let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
-    let options = Options::of_node(matches)?;
+    let (level, options) = level_and_node(matches)?;
     if level == "alive" {
         check_alive(options)?;
         return writeln!(io::stdout(), "{level}");
@@ -66,6 +61,18 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let group = describe_group(&info);
     outcome.map_err(|reason| io::Error::other(format!("{reason}{group}")))?;
     writeln!(io::stdout(), "{level}{group}")
+}
+
+/// Accepts a node in place of the level. It needs a colon there, so that a misspelt level is not taken for a host.
+fn level_and_node(matches: &ArgMatches) -> io::Result<(&str, Options)> {
+    let options = Options::of_node(matches)?;
+    match matches.get_one::<String>("level").map_or("ready", String::as_str) {
+        level if LEVELS.contains(&level) => Ok((level, options)),
+        node if node.contains(':') && !matches.contains_id("node") => {
+            Ok(("ready", options.at(&Address::parse(node, NODE_PORT)?)))
+        }
+        other => Err(io::Error::other(format!("'{other}' is no level; possible values: {}", LEVELS.join(", ")))),
+    }
 }
 
 /// Whether `service` resolves to this machine, and to fewer than `pods` addresses of that family.

@@ -37,6 +37,7 @@ fn the_healthcheck_knows_roles_and_passwords() {
     replica.replicate(primary.port);
     wait_until("it is ready", || check(replica.port, "").is_ok());
     assert_fails(replica.port, "primary", "not a primary");
+    assert_eq!(check(free_port(), &format!("127.0.0.1:{}", replica.port)), Ok(()));
     replica.pause();
     assert_fails(replica.port, "alive --timeout 50", "does not answer");
 
