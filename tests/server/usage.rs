@@ -52,12 +52,20 @@ fn each_key_counts_once_under_its_longest_common_prefix() {
 #[test]
 fn prefixes_are_found_in_the_names_of_common_frameworks() {
     let (_server, mut conn) = start();
-    let prefixes = ["app:prod:v2:user:", "app:prod:v2:cart:", "cache_", ":1:views.cache_page.", "https://a.org/p/"];
+    let prefixes =
+        ["app:prod:v2:user:", "app:prod:v2:cart:", "cache_", "s3_", ":1:views.cache_page.", "https://a.org/p/"];
     prefixes.iter().for_each(|prefix| repeat(&mut conn, 500, &format!("SET {prefix}#:data x")));
     repeat(&mut conn, 5, "SETRANGE app:report:# 100000 x");
     let rows = column(&conn.ok("MEMORY PREFIXES"), "prefixes", "keys");
     assert!(prefixes.iter().all(|prefix| rows.iter().any(|row| row.0 == *prefix && row.1 > 495.0)), "{rows:?}");
     assert_eq!(rows[0], ("app:report:".into(), 5.0));
+}
+
+#[test]
+fn the_first_key_of_a_deep_prefix_counts_under_it() {
+    let (_server, mut conn) = start();
+    repeat(&mut conn, 50, "SET acme-web-shop:cart:# x");
+    assert_eq!(listed(&conn.ok("MEMORY PREFIXES"), "prefixes", "keys"), "acme-web-shop:cart:=50");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 pub const MAX_PREFIX_BYTES: usize = 55;
 pub const MAX_PREFIX_LEVELS: usize = 8;
 pub const MAX_LISTED_PREFIXES: usize = 64;
-/// The most prefixes that one key adds to the table. The longer ones probably contain an ID.
+/// The most prefixes that a small key adds to the table. The longer ones probably contain an ID.
 const MAX_NEW_PREFIXES: usize = 3;
 /// Fills a hash table of 256 buckets.
 const MAX_COUNTED_PREFIXES: usize = 224;
@@ -91,12 +91,12 @@ impl Hash for Name {
     }
 }
 
-/// Iterates over a key's prefixes, shortest first. They end at `:`, `/` or `|`, and after a letter at `_`, `-` or `.`.
+/// Iterates over a key's prefixes, shortest first. They end at `:`, `/`, `|` or `_`, and after a letter at `-` or `.`.
 /// Dates and IP addresses therefore stay whole.
 fn prefixes_of(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let ends = move |at: &usize| match key[*at] {
-        b':' | b'/' | b'|' => true,
-        b'_' | b'-' | b'.' => key[*at - 1].is_ascii_alphabetic(),
+        b':' | b'/' | b'|' | b'_' => true,
+        b'-' | b'.' => key[*at - 1].is_ascii_alphabetic(),
         _ => false,
     };
     (1..key.len().min(MAX_PREFIX_BYTES)).filter(ends).take(MAX_PREFIX_LEVELS).map(move |at| &key[..=at])
@@ -111,7 +111,8 @@ pub(crate) struct Tally {
 impl Tally {
     pub(super) fn add(&mut self, key: &[u8], counts: Counts) {
         self.total.add(counts);
-        prefixes_of(key).filter(|prefix| self.add_to(prefix, counts)).take(MAX_NEW_PREFIXES).for_each(drop);
+        let max_new = if counts.bytes > self.total.bytes * MIN_SHARE { MAX_PREFIX_LEVELS } else { MAX_NEW_PREFIXES };
+        prefixes_of(key).filter(|prefix| self.add_to(prefix, counts)).take(max_new).for_each(drop);
     }
 
     /// Returns whether the prefix is new.
