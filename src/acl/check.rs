@@ -116,6 +116,10 @@ impl User {
         self.selectors().any(|selector| selector.databases.is_none() && selector.allows_key(key, READ))
     }
 
+    pub(crate) fn may_read_all_keys(&self) -> bool {
+        self.selectors().any(|selector| selector.databases.is_none() && selector.allows_every_key(READ))
+    }
+
     pub fn may_stay_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
         self.selectors().any(|selector| match kind {
             Kind::Channel | Kind::ShardChannel => selector.allows_channel(name),

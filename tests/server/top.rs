@@ -52,6 +52,22 @@ fn a_forbidden_command_costs_only_its_panel() {
 }
 
 #[test]
+fn no_panel_names_a_key_that_the_user_may_not_read() {
+    let server = Server::basalt(&["--slowlog-log-slower-than", "0"]);
+    let mut conn = server.conn();
+    conn.ok("HOTKEYS START METRICS 1 NET");
+    conn.ok("SET payroll:1 x");
+    conn.ok("HOTKEYS STOP");
+    conn.ok("CONFIG SET slowlog-log-slower-than -1");
+    for (rules, panels) in [("~own:*", 0), ("%R~*", 4), ("~own:* -memory|prefixes", 0), ("%R~* -memory|prefixes", 2)] {
+        conn.ok(&format!("ACL SETUSER viewer reset on >secret +@all {rules}"));
+        let text = frame(top(&server).args(["--user", "viewer"]).env("REDISCLI_AUTH", "secret"));
+        assert_eq!(text.matches("payroll").count(), panels, "{rules}: {text}");
+        assert_eq!(text.contains("SET (needs %R~*)"), panels == 0, "{rules}: {text}");
+    }
+}
+
+#[test]
 fn refused_writes_are_shown_with_the_key_and_the_client_that_cause_them() {
     let server = Server::basalt(&[]);
     let mut conn = server.conn();

@@ -5,6 +5,7 @@
 //! - The cost of a sample does not grow with the number of keys. Clients are listed only up to a limit.
 //! - If a command is rejected, its panel shows the reason and the other panels keep working.
 //! - All text from the node passes through [`frame::printable`].
+//! - HOTKEYS and SLOWLOG ignore key permissions, so only a user who may read all keys sees their keys and arguments.
 
 mod clients;
 mod cluster_groups;
@@ -41,6 +42,7 @@ const MAX_MISSED_SAMPLES: u32 = 15;
 const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
 /// Reads more entries than [`MAX_ROWS`], because the sampler's own are left out.
 const SLOWLOG_COMMAND: [&str; 3] = ["SLOWLOG", "GET", "64"];
+const HIDDEN: &str = "(needs %R~*)";
 const INFO_COMMAND: [&str; 3] = ["INFO", "default", "commandstats"];
 /// The sampler's commands, which would dominate the times of a quiet node.
 const OWN_COMMANDS: [&str; 9] = [
@@ -113,12 +115,16 @@ impl Sampler {
         if turn == 1 || turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
             self.clients_panel = panel(self.clients.sample(client, &now))?;
         }
-        let [prefixes, largest, types] = match split_failure(query(client, &memory::COMMAND))? {
+        let report = split_failure(query(client, &memory::COMMAND))?;
+        let shows_keys = may_read_all_keys(client, report.as_ref().ok())?;
+        let [prefixes, largest, types] = match report {
             Ok(report) => memory::panels(&report),
             Err(reason) => [&reason; 3].map(Panel::with_note),
         };
-        let hot = panel(self.hot.sample(client, &now, turn))?;
-        let slow = panel(query(client, &SLOWLOG_COMMAND).map(|log| slow_commands(&log, now.unix_seconds())))?;
+        let mut hot = panel(self.hot.sample(client, &now, turn))?;
+        hot.rows.iter_mut().filter(|_| !shows_keys).for_each(|row| row.cells[0] = HIDDEN.into());
+        let slow = query(client, &SLOWLOG_COMMAND).map(|log| slow_commands(&log, now.unix_seconds(), shows_keys));
+        let slow = panel(slow)?;
         let latency = split_failure(self.latency.sample(client))?;
 
         let (frame, before) = (&mut self.frame, self.before.as_ref());
@@ -161,6 +167,17 @@ impl Sampler {
     }
 }
 
+/// Without a `report` of MEMORY PREFIXES, which older nodes and users lack, asks for a key that only `*` should match.
+fn may_read_all_keys(client: &mut Client, report: Option<&Reply>) -> io::Result<bool> {
+    Ok(match report {
+        Some(report) => number(entry(report, "may-read-all-keys")) > 0.0,
+        None => match client.request(&["MEMORY", "USAGE", "\0"])? {
+            Reply::Error(text) => text.starts_with("MOVED"),
+            _ => true,
+        },
+    })
+}
+
 /// Returns whether a logged command is one of the sampler's. Its CLIENT LIST does not count, because applications
 /// send the same words.
 fn is_own_query(words: &[&[u8]]) -> bool {
@@ -171,12 +188,14 @@ fn is_own_query(words: &[&[u8]]) -> bool {
 }
 
 /// Builds the panel of slow commands. The sampler's queries wait for every shard, and would fill it on a busy node.
-fn slow_commands(log: &Reply, unix_seconds: f64) -> Panel {
+fn slow_commands(log: &Reply, unix_seconds: f64, shows_keys: bool) -> Panel {
     let row = |entry: &Reply| {
         let [_, time, took, words, address, name, ..] = items(entry) else { return None };
-        let words: Vec<_> = items(words).iter().map(bulk).collect();
+        let mut words: Vec<_> = items(words).iter().map(bulk).collect();
         if is_own_query(&words) {
             return None;
+        } else if !shows_keys && words.len() > 1 {
+            words = vec![words[0], HIDDEN.as_bytes()];
         }
         let client = frame::printable_up_to(bulk(if bulk(name).is_empty() { address } else { name }), MAX_CLIENT_BYTES);
         let ago = frame::age(unix_seconds - number(time));
@@ -262,7 +281,7 @@ mod tests {
                 Reply::Null,
             ])
         };
-        slow_commands(&Reply::Array(commands.iter().map(logged).collect()), 2.0)
+        slow_commands(&Reply::Array(commands.iter().map(logged).collect()), 2.0, true)
     }
 
     #[test]

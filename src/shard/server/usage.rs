@@ -125,12 +125,13 @@ pub(super) async fn prefixes(call: Rc<TaskCall>, user: Option<Rc<User>>) -> Resu
         census = with_watch(&call, shard, add_rates).await?;
     }
     build_reply(call.proto, |out| {
-        write_census(out, census, scanned, |name| user.as_ref().is_none_or(|user| user.may_read_everywhere(name)));
+        write_census(out, census, scanned, user.as_deref());
         Ok(())
     })
 }
 
-fn write_census(out: &mut Writer<'_>, census: Census, scanned: f64, may_show: impl Fn(&[u8]) -> bool) {
+fn write_census(out: &mut Writer<'_>, census: Census, scanned: f64, user: Option<&User>) {
+    let may_show = |name: &[u8]| user.is_none_or(|user| user.may_read_everywhere(name));
     let int = |out: &mut Writer<'_>, name: &str, value: f64| {
         out.bulk_str(name);
         out.int(value.round() as i64);
@@ -145,10 +146,11 @@ fn write_census(out: &mut Writer<'_>, census: Census, scanned: f64, may_show: im
         out.bulk(name);
         int(out, "bytes", counts.bytes);
     };
-    out.map(4);
+    out.map(5);
     double(out, "scanned-share", scanned);
+    int(out, "may-read-all-keys", user.is_none_or(User::may_read_all_keys).into());
 
-    let prefixes = census.prefixes.into_rows(&may_show);
+    let prefixes = census.prefixes.into_rows(may_show);
     out.bulk_str("prefixes");
     out.array(prefixes.len());
     for (name, counts) in &prefixes {
