@@ -484,6 +484,7 @@ fn a_promoted_node_refuses_writes_until_it_can_store_its_synced_data() {
     limit("0");
     follow(&old, &new);
     wait_until("the rewrite fails", || old.info().text("aof_last_bgrewrite_status") == "err");
+    assert_eq!(old.conn().cmd("PING").text(), "PONG");
     old.promote();
     assert!(old.conn().cmd("INCR a").text().starts_with("MISCONF"));
     limit("unlimited");

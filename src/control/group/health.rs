@@ -25,7 +25,7 @@ pub(super) fn longest_wait(env: &Env, files: &Files) -> Option<(u64, Trouble)> {
 pub(super) fn disk_error(env: &Env, files: &Files) -> Option<Trouble> {
     match DiskTrouble::of(&env.shared) {
         _ if files.cannot_begin_log() => Some(Trouble::LogFails),
-        Some(DiskTrouble::AppendOnly) => Some(Trouble::LogFails),
+        Some(DiskTrouble::AppendOnly | DiskTrouble::Rewrite) => Some(Trouble::LogFails),
         Some(DiskTrouble::Snapshot) => Some(Trouble::SnapshotFails),
         None => None,
     }

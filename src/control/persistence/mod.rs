@@ -287,14 +287,15 @@ impl Files {
     /// Publishes to the shards whether a disk error blocks client writes.
     fn publish_disk_errors(&self, io: &mut ShardIo, env: &Env) {
         let has_points = !env.config.save.0.is_empty() && env.config.stop_writes_on_bgsave_error;
-        let trouble =
-            if self.log.as_ref().is_some_and(|log| log.failed.is_some()) || self.lacks_synced_data(&env.config) {
-                DiskTrouble::AppendOnly as u8
-            } else if has_points && self.stats.last_save.is_some_and(|(is_well, _)| !is_well) {
-                DiskTrouble::Snapshot as u8
-            } else {
-                0
-            };
+        let trouble = if self.log.as_ref().is_some_and(|log| log.failed.is_some()) {
+            DiskTrouble::AppendOnly as u8
+        } else if self.lacks_synced_data(&env.config) {
+            DiskTrouble::Rewrite as u8
+        } else if has_points && self.stats.last_save.is_some_and(|(is_well, _)| !is_well) {
+            DiskTrouble::Snapshot as u8
+        } else {
+            0
+        };
         if env.shared.persistence.disk_trouble.swap(trouble, Ordering::Relaxed) != trouble {
             order_all(io, || Order::DiskTroubleChanged);
         }

@@ -42,6 +42,8 @@ pub(crate) enum DiskTrouble {
     Snapshot = 1,
     /// The append-only file cannot be written.
     AppendOnly = 2,
+    /// The rewrite after a synchronisation has failed. That stops only a primary.
+    Rewrite = 3,
 }
 
 impl DiskTrouble {
@@ -49,7 +51,8 @@ impl DiskTrouble {
         match shared.persistence.disk_trouble.load(Ordering::Relaxed) {
             0 => None,
             1 => Some(DiskTrouble::Snapshot),
-            _ => Some(DiskTrouble::AppendOnly),
+            2 => Some(DiskTrouble::AppendOnly),
+            _ => Some(DiskTrouble::Rewrite),
         }
     }
 }
@@ -161,7 +164,8 @@ impl Env {
         match DiskTrouble::of(&self.shared) {
             None => Ok(()),
             Some(DiskTrouble::Snapshot) => Err(SNAPSHOT_FAILED_ERROR),
-            Some(DiskTrouble::AppendOnly) => Err(AOF_WRITE_FAILED_ERROR),
+            Some(DiskTrouble::Rewrite) if self.role != Role::Primary => Ok(()),
+            Some(DiskTrouble::AppendOnly | DiskTrouble::Rewrite) => Err(AOF_WRITE_FAILED_ERROR),
         }
     }
 
