@@ -23,7 +23,11 @@ pub(crate) fn execute(subcommand: &str, args: &Args<'_>, out: &mut Writer<'_>) -
             "ERR Error unloading module: the module exports one or more module-side data types, can't unload"
         }
         "unload" => "ERR Error unloading module: no such module with that name",
-        _ => "ERR Error loading the extension. This server loads no modules; JSON and Bloom filters are built in.",
+        _ => {
+            tracing::warn!("MODULE LOAD is refused: Basalt loads no modules. JSON and Bloom filters are built in.");
+            // Clients match this text.
+            "ERR Error loading the extension. Please check the server logs."
+        }
     };
     Err(Error::text(error))
 }

@@ -25,6 +25,7 @@ fn a_configuration_that_loads_the_modules_starts() {
     assert_eq!(conn.ok("HELLO 2").get("modules"), Some(conn.ok("MODULE LIST")));
     assert!(conn.ok("INFO modules").text().contains("module:name=bf,ver=80800,"));
     assert_eq!(conn.ok("COMMAND LIST FILTERBY MODULE BF").items().len(), 11);
+    assert_eq!(conn.cmd("MODULE LOAD x.so").text(), "ERR Error loading the extension. Please check the server logs.");
     assert!(conn.cmd("MODULE UNLOAD bf").text().ends_with("can't unload"));
     assert!(conn.cmd("CF.ADD k x").text().contains("does not support cuckoo filters"));
 }

@@ -134,7 +134,7 @@ impl GroupCluster {
     }
 
     /// Returns whether all groups have the own changes of users, or `None` while one that is up may still get them and it
-    /// is not `too_late`. The error names those that have not confirmed them.
+    /// is not `too_late`. The error has the reason and the remedy.
     pub(crate) fn verdict_on_users(&self, too_late: bool) -> Option<Result<(), String>> {
         let own = self.inventory();
         let lacks = |entry: &&Entry| {
@@ -144,13 +144,14 @@ impl GroupCluster {
         let lacking: Vec<&Entry> = self.others().filter(lacks).collect();
         let knows_all = self.routing.owners.values().map(|slots| slots.len()).sum::<usize>() == usize::from(SLOTS);
         if !self.is_in_cluster() {
-            return Some(Err("the cluster that this group has left".into()));
+            return Some(Err("this group is no longer in the cluster. Send it to another group.".into()));
         } else if lacking.is_empty() && knows_all {
             return Some(Ok(()));
         }
         let names = lacking.iter().map(|entry| format!("'{}'", entry.summary.name));
         let names: Vec<String> = names.chain((!knows_all).then(|| "an unknown group".into())).collect();
-        (too_late || knows_all && lacking.iter().all(|entry| entry.is_down)).then(|| Err(names.join(" and ")))
+        (too_late || knows_all && lacking.iter().all(|entry| entry.is_down))
+            .then(|| Err(names.join(" and ") + " did not confirm it. Repeat it when all groups work."))
     }
 }
 

@@ -199,11 +199,7 @@ impl CatalogSide {
     }
 
     fn answer_changes(&mut self, io: &mut ShardIo, roster: &Roster<'_>, cluster: &GroupCluster, is_current: bool) {
-        let partial = |groups| {
-            Error::with(format!(
-                "ERR The change is in effect here, but {groups} did not confirm it. Repeat it when all groups work."
-            ))
-        };
+        let partial = |reason| Error::with(format!("ERR The change is in effect here, but {reason}"));
         self.cluster.changes.retain_mut(|change| {
             let too_late = change.receipt.is_older_than(MAJORITY_WAIT_MS, clock::lease_ms());
             let outcome = match &change.answer {
