@@ -107,15 +107,21 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
             ["replica", "master"].iter().for_each(|kind| _ = node.cmd(&format!("CLIENT KILL TYPE {kind}")));
         }),
         Diverge | FullSync if topology == Topology::Replica => nodes.replica_outages.during(|| {
+            let (primary, meets_save) = (nodes.primary(), rng.chance(2));
+            if meets_save {
+                // The delay on the replica lets a restart find a repair in its files.
+                replica.cmd("CONFIG SET rdb-key-save-delay 50");
+                primary.cmd(&format!("CONFIG SET rdb-key-save-delay {}", 1000 / plan.shards[nodes.primary_index()]));
+                primary.cmd("BGSAVE");
+            }
             command_when_loaded(replica, "REPLICAOF NO ONE");
             let writes = "MSET diverged 1 ledger0:1 diverged|DEL ledger0:2 ledger0:3";
             replica.cmd(if matches!(disturbance, FullSync) { "FLUSHALL" } else { one_of(rng, writes) });
-            if rng.chance(2) {
-                // The sync meets a save, and a restart may find a repair in the replica's files.
-                [nodes.primary(), replica].iter().for_each(|node| _ = node.cmd("CONFIG SET rdb-key-save-delay 50"));
-                nodes.primary().cmd("BGSAVE");
-            }
             command_when_loaded(replica, &nodes.replica_of_primary());
+            if meets_save {
+                sleep(ROUND_TIME / 4);
+                primary.cmd("CONFIG SET rdb-key-save-delay 50");
+            }
         }),
         RestartReplica if topology != Topology::Single => {
             nodes.replica_outages.during(|| restart(nodes, nodes.replica_index(), rng.chance(2)));
