@@ -489,7 +489,7 @@ directives! {
     appendfilename: OsString = ("appendfilename", [], Kind::FileName, "appendonly.aof", Start, Persistence),
     /// Directory inside `dir` that holds the parts of the append-only file.
     appenddirname: OsString = ("appenddirname", [], Kind::FileName, "appendonlydir", Start, Persistence),
-    /// When the append-only file is synced to disk. everysec loses at most one second of writes if the machine fails.
+    /// When the append-only file is synced to disk. everysec loses about one second of writes if the machine fails.
     /// always loses no acknowledged write. no leaves flushing to the kernel, for at most 30 seconds.
     appendfsync: AppendFsync = ("appendfsync", [], Kind::Choice(AppendFsync::NAMES), "everysec", Runtime, Persistence),
     /// Whether `appendfsync everysec` skips its syncs while a snapshot is being written.
@@ -553,7 +553,7 @@ directives! {
     repl_diskless_sync_max_replicas: u32 =
         ("repl-diskless-sync-max-replicas", [], INT, "0", Runtime, Replication),
     /// How a replica loads a snapshot. disabled writes it to a file first. on-empty-db loads it directly from the
-    /// socket if the replica has no data. swapdb always loads it from the socket, and serves the old data until it is
+    /// socket if the replica has no data. swapdb always loads it from the socket, and keeps the old data until it is
     /// done. flushdb, or flush-before-load, deletes the old data and then loads it from the socket.
     repl_diskless_load: DisklessLoad =
         ("repl-diskless-load", [], Kind::Choice(DisklessLoad::NAMES), "on-empty-db", Runtime, Replication),
