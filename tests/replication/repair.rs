@@ -474,20 +474,33 @@ fn a_repair_with_a_huge_value_waits_for_the_save_and_the_rewrite() {
     assert_eq!((contents(&old), syncs(&new).0), (contents(&new), 0));
 }
 
+fn limit_files(node: &Node, bytes: &str) {
+    let options = [format!("--fsize={bytes}:unlimited"), format!("--pid={}", node.server().pid())];
+    assert!(std::process::Command::new("prlimit").args(options).status().unwrap().success());
+}
+
+#[test]
+fn a_replica_that_can_append_but_not_rewrite_answers_ping() {
+    let (primary, replica) = (Node::start(Basalt(1), &[]), Node::start(Basalt(1), &LOGS));
+    run(&primary, "DEBUG POPULATE 20000");
+    run(&replica, "CONFIG SET repl-diskless-load swapdb");
+    limit_files(&replica, "50000");
+    follow(&replica, &primary);
+    wait_until("the rewrite fails", || replica.info().text("aof_last_bgrewrite_status") == "err");
+    assert_eq!(replica.conn().cmd("PING").text(), "PONG");
+    replica.promote();
+    assert!(replica.conn().cmd("INCR a").text().starts_with("MISCONF"));
+}
+
 #[test]
 fn a_promoted_node_refuses_writes_until_it_can_store_its_synced_data() {
     let (old, new) = diverged(&LOGS);
-    let limit = |bytes: &str| {
-        let options = [format!("--fsize={bytes}:unlimited"), format!("--pid={}", old.server().pid())];
-        assert!(std::process::Command::new("prlimit").args(options).status().unwrap().success());
-    };
-    limit("0");
+    limit_files(&old, "0");
     follow(&old, &new);
     wait_until("the rewrite fails", || old.info().text("aof_last_bgrewrite_status") == "err");
-    assert_eq!(old.conn().cmd("PING").text(), "PONG");
     old.promote();
     assert!(old.conn().cmd("INCR a").text().starts_with("MISCONF"));
-    limit("unlimited");
+    limit_files(&old, "unlimited");
     wait_until("writes resume", || !old.conn().cmd("INCR a").is_error());
 }
 
