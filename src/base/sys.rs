@@ -518,6 +518,12 @@ pub(crate) fn set_max_retransmission_pause(socket: &impl AsFd, milliseconds: c_i
     check_errno(unsafe { libc::setsockopt(fd, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value, len) }).map(drop)
 }
 
+/// Gives a file `bytes` of disk space.
+pub(crate) fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+    // SAFETY: the descriptor is open.
+    check_errno(unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) }).map(drop)
+}
+
 /// Takes an exclusive `flock`; fails with `EWOULDBLOCK` if it is held.
 pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open.

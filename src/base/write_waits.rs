@@ -18,10 +18,12 @@ pub(crate) enum WaitReason {
     Snapshot,
     /// The data is too far above `maxmemory`.
     Eviction,
+    /// Writers have outrun the SSD tier.
+    Tier,
 }
 
 impl WaitReason {
-    pub(crate) const ALL: [(WaitReason, &str); 7] = [
+    pub(crate) const ALL: [(WaitReason, &str); 8] = [
         (WaitReason::Merge, "merge"),
         (WaitReason::Disk, "disk"),
         (WaitReason::Majority, "majority"),
@@ -29,6 +31,7 @@ impl WaitReason {
         (WaitReason::Compression, "compression"),
         (WaitReason::Snapshot, "snapshot"),
         (WaitReason::Eviction, "eviction"),
+        (WaitReason::Tier, "tier"),
     ];
 }
 

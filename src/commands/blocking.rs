@@ -87,7 +87,11 @@ impl<'a> ValueView<'a> {
             }
             ValueRef::Object(Object::List(list)) => ValueView::List { len: list.len() },
             ValueRef::Packed(Kind::List, bytes) => ValueView::List { len: compact::len(bytes) as u64 },
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
+            ValueRef::Str(_)
+            | ValueRef::Compressed(_)
+            | ValueRef::Cold(_)
+            | ValueRef::Packed(..)
+            | ValueRef::Object(_) => ValueView::Other,
         }
     }
 }

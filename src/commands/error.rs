@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::keyspace::WrongType;
+use crate::keyspace::{StringError, WrongType};
 use crate::resp::Args;
 
 /// An error reply.
@@ -73,6 +73,15 @@ impl Error {
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&String::from_utf8_lossy(self.message()))
+    }
+}
+
+impl From<StringError> for Error {
+    fn from(error: StringError) -> Error {
+        match error {
+            StringError::WrongType => Error::WrongType,
+            StringError::Unreadable => Error::text(crate::tier::UNREADABLE),
+        }
     }
 }
 

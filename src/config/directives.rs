@@ -263,6 +263,10 @@ directives! {
     /// replicas see the original bytes. off and none mean no.
     value_compression: ValueCompression =
         ("value-compression", [], Kind::Choice(ValueCompression::NAMES), "no", Runtime, Memory),
+    /// Folder on an SSD, to which cold strings move when the data nears `maxmemory`. Empty means no tier.
+    tier_dir: OsString = ("tier-dir", [], Kind::Text, "", Start, Memory),
+    /// Size of the file in `tier-dir`. Allow twice the cold data.
+    tier_size: u64 = ("tier-size", [], SIZE, "0", Start, Memory),
     /// Whether memory is compacted, so that resident memory stays close to used memory.
     activedefrag: bool = ("activedefrag", [], Kind::YesNo, "yes", Runtime, Memory),
     /// Compaction starts only if resident memory exceeds used memory by this much. Unless you set this, 4mb applies

@@ -231,7 +231,8 @@ impl ControlExecutor {
         let counters = self.raw_status().counters;
         self.stats.sample(clock::steady_us(), &counters);
         let now_ms = self.primary.now_ms();
-        self.primary.machine.review_reservations(memory::data_bytes(), Headroom::now(), now_ms);
+        let data_bytes = memory::data_bytes() + crate::tier::get().map_or(0, |tier| tier.value_bytes());
+        self.primary.machine.review_reservations(data_bytes, Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);
         self.primary.tune_online_links(io);
         if let Some(tick) = self.replica.on_timer(io, &self.primary) {
@@ -346,6 +347,7 @@ impl Service for ControlExecutor {
     /// Finishes a tick after all its events and messages have been handled.
     #[inline]
     fn end_tick(&mut self, io: &mut ShardIo) {
+        self.follow_tier(io);
         self.collect_waves(io);
         // Handle signals after messages. The messages carry writes that were acknowledged before the signal, and
         // replicas must receive these writes before a shutdown.

@@ -148,6 +148,7 @@ impl ControlExecutor {
             ControlRequest::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
                 self.finish_save(io, Err(Failure::Broken(error)))
             }
+            ControlRequest::SnapshotFailed { id, .. } if self.is_digesting(id) => self.interrupt_digest(io),
             ControlRequest::SnapshotFailed { id, error } => {
                 if let Some(over) = self.primary.abort_snapshot(io, id, Some(error)) {
                     self.drive_primary(io, over);

@@ -67,6 +67,9 @@ impl Keyspace {
         if self.compressor.is_on | entry.is_compressed() {
             self.compressor.on_read(entry, now.steady_ms);
         }
+        if self.tiering.is_on {
+            self.tiering.mover.on_read(entry, db, &self.hasher);
+        }
         if changes {
             self.checked_out[db] += 1;
             Borrowed::Moved(self.remove(db, place, hash))
@@ -90,6 +93,9 @@ impl Keyspace {
                     entry.key().escape_ascii()
                 );
                 self.remove(db, place, hash);
+            }
+            if self.tiering.is_on {
+                self.tiering.spiller.note_stored(entry.spillable_len().unwrap_or(0));
             }
             if self.compressor.is_on {
                 self.compressor.schedule(&mut entry, db, hash);

@@ -14,7 +14,7 @@ pub(crate) struct KeyCopy {
 
 impl Drop for KeyCopy {
     fn drop(&mut self) {
-        if let Some(Value::Object(object)) = self.entry.take().map(Entry::into_value) {
+        if let Some(Value::Object(object)) = self.entry.take().filter(|entry| !entry.is_cold()).map(Entry::into_value) {
             lazy_free::free_clone_later(object);
         }
     }

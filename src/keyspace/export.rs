@@ -32,6 +32,7 @@ impl<'a> Exported<'a> {
             ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes) => bytes.len(),
             ValueRef::Str(StrRef::Shared(text)) => text.len(),
             ValueRef::Compressed(text) => text.plain_len(),
+            ValueRef::Cold(stub) => stub.len(),
             ValueRef::Object(object) => approximate_bytes(object),
         };
         self.key.len() + value_bytes

@@ -168,7 +168,9 @@ pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<Deadline> {
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Set(set)) => set.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Stream(stream)) => stream.idempotency().next_check_ms().map(Deadline::Producers),
-        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
+            None
+        }
     }
 }
 

@@ -52,6 +52,7 @@ impl Keyspace {
         if has_plain_strings || self.absent_table(db).is_some_and(|absent| absent.has_missed_compression) {
             self.compressor.request_pass();
         }
+        self.tiering.spiller.expect_candidates();
         self.absent_tables.retain(|absent| absent.db != db);
         std::mem::swap(&mut self.tables[db], &mut space.tables[0]);
         self.note_used(db);

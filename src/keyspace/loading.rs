@@ -39,6 +39,10 @@ impl Incoming {
         self.tables.len()
     }
 
+    pub(super) fn tables_mut(&mut self) -> &mut [Table] {
+        &mut self.tables
+    }
+
     /// Returns whether this shard owns the slot.
     pub fn has_slot(&self, slot: u16) -> bool {
         self.slots.contains(slot)

@@ -45,14 +45,15 @@ mod slots;
 mod snapshot;
 mod space;
 mod table;
+mod tiering;
 mod undo;
 mod undo_log;
 pub mod usage;
 mod view;
 
 pub use crate::types::value::{
-    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, Value, ValueRef,
-    WrongType,
+    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, StringError, Value,
+    ValueRef, WrongType,
 };
 pub use borrowed::Borrowed;
 pub use changes::{Change, ChangeKind, Changes, EventClass, EventDetails};
@@ -76,9 +77,11 @@ pub use removals::Removals;
 pub use scan::{Next, ScannedKey, cursor_of, position_of};
 pub use slots::MovedKeys;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
-pub(crate) use snapshot::{CopiedKeys, DataDigest};
+pub(crate) use snapshot::{ColdWindow, CopiedKeys, DataDigest};
 pub use space::{DbStats, Garbage, Keyspace, Stats};
+pub(crate) use tiering::Move;
 pub use undo::{BeforeImage, UndoCost};
 pub use undo_log::MAX_UNDO_BYTES;
 pub(crate) use undo_log::{PartSaver, UndoLog};
+pub(crate) use view::StrOrStub;
 pub use view::{KeyView, StrPart};

@@ -90,6 +90,7 @@ impl Keyspace {
             self.note_used(db);
         }
         self.compressor.request_pass();
+        self.tiering.spiller.expect_candidates();
     }
 }
 

@@ -18,6 +18,7 @@ use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
 use super::table::{EntryPlace, Table};
+use super::tiering::Tiering;
 use super::usage::Watch;
 use crate::base::clock::Now;
 use crate::slots::{SLOTS, SlotSet, slot_of};
@@ -82,6 +83,7 @@ pub struct Keyspace {
     pub removals: Removals,
     /// The state of `value-compression`.
     pub compressor: Compressor,
+    pub(crate) tiering: Tiering,
     pub(super) expiry_mode: ExpiryMode,
     /// Per database, the number of entries that other shards have borrowed for writing, and that are therefore missing
     /// from the table.
@@ -119,6 +121,7 @@ impl Keyspace {
             changes: Changes::default(),
             removals: Removals::default(),
             compressor: Compressor::default(),
+            tiering: Tiering::default(),
             expiry_mode: ExpiryMode::Own,
             checked_out: vec![0; databases],
             lent: HashMap::new(),
@@ -287,6 +290,7 @@ impl Keyspace {
             Some(entry) if entry.is_lent() => None,
             Some(entry) => Some(match entry.value() {
                 ValueRef::Compressed(text) => text.plain_len(),
+                ValueRef::Cold(stub) => stub.len(),
                 ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => entry.heap_bytes(),
             }),
             None => Some(0),

@@ -74,7 +74,7 @@ impl Keyspace {
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
             ValueRef::Str(StrRef::Shared(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
             ValueRef::Compressed(text) if text.plain_len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) => UndoCost::Small,
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => UndoCost::Small,
             ValueRef::Object(_) => UndoCost::Collection,
         };
         (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })

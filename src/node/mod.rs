@@ -44,6 +44,7 @@ use crate::shard::rebalance::add_shards;
 use crate::shard::rebalance::add_shards::{PendingShards, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 use crate::slots::{ImplicitTags, SlotMap};
+use crate::tier::{self, Tier};
 use crate::types::quote::Quoted;
 
 /// Shards added at run time may together use at most the memory limit divided by this number. The limit exists because
@@ -162,6 +163,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let topology = topology.or_else(|| Some(group_cluster.as_ref()?.topology()));
     let id = random_hex();
     let found = if watcher.is_none() { data::find(&config, &id)? } else { StartupFiles::default() };
+    let tier = open_tier(&config)?;
     // A node with data to load reports readiness only after loading.
     let restores = found.has_data();
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
@@ -220,6 +222,10 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
+    if let Some(tier) = tier {
+        runtime::storage::start(tier, executors.driver(), shards)
+            .map_err(|error| format!("The tier's threads cannot start: {error}"))?;
+    }
     ports.map_or(Ok(()), |ports| ports.start(config.clone(), commands.clone()))?;
     shared.memory.startup_bytes.store(memory::used_bytes(), Ordering::Relaxed);
     info!("Server initialized");
@@ -245,11 +251,23 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         // It is fine if the file has already been removed.
         let _ = std::fs::remove_file(&config.unixsocket);
     }
+    tier.inspect(|tier| tier.file.remove());
     if let Some(Err(error)) = pidfile.map(PidFile::remove) {
         warn!("{error}");
     }
     info!("Basalt is now ready to exit, bye bye...");
     outcome
+}
+
+fn open_tier(config: &Config) -> Result<Option<&'static Tier>, String> {
+    if config.is_trial() || config.sentinel.is_some() {
+        return Ok(None);
+    } else if config.tier_dir.is_empty() {
+        return if config.tier_size == 0 { Ok(None) } else { Err("'tier-size' needs a 'tier-dir'.".to_owned()) };
+    } else if config.maxmemory == 0 {
+        warn!("The tier stays empty until 'maxmemory' is set.");
+    }
+    tier::open(config.tier_dir.as_ref(), config.tier_size).map(Some)
 }
 
 /// The state of the main thread while the executors run. Additional executors are started from the main thread, because

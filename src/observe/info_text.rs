@@ -182,6 +182,7 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "compressed_values_bytes": "{}", memory.compression.stored_bytes;
         "compression_saved_bytes": "{}", memory.compression.saved_bytes;
     );
+    crate::tier::get().inspect(|tier| tier.write_info(text));
 }
 
 fn persistence(text: &mut String, node: &NodeInfo) {

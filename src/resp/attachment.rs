@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::cold::ColdString;
 use super::output::Out;
 use super::writer::{Proto, Writer};
 use crate::base::swarm::threshold;
@@ -38,6 +39,7 @@ pub(crate) const MAX_REPLY_BYTES: usize = 1 << 46;
 pub enum Attachment {
     Shared(Bytes),
     Generated(Box<RandomDraws>),
+    Cold(Box<ColdString>),
     /// Stands for the rest of a reply that the node has no memory for. It exceeds every limit, so the reply is dropped.
     Omitted,
 }
@@ -49,6 +51,7 @@ impl Attachment {
         match self {
             Attachment::Shared(bytes) => bytes.len(),
             Attachment::Generated(draws) => threshold!(PIECE_BYTES) + draws.pool.held_bytes(),
+            Attachment::Cold(string) => string.stub.len(),
             Attachment::Omitted => 2 * MAX_REPLY_BYTES,
         }
     }
@@ -57,6 +60,7 @@ impl Attachment {
     pub fn has_more(&self) -> bool {
         match self {
             Attachment::Shared(_) | Attachment::Omitted => false,
+            Attachment::Cold(string) => string.reply.is_empty(),
             Attachment::Generated(draws) => draws.left > 0 || !draws.rest.is_empty(),
         }
     }
@@ -64,8 +68,10 @@ impl Attachment {
     /// Replaces the current piece with the next one. Requires [`Attachment::has_more`].
     pub fn next_piece(&mut self) {
         debug_assert!(self.has_more());
-        if let Attachment::Generated(draws) = self {
-            draws.next_piece();
+        match self {
+            Attachment::Generated(draws) => draws.next_piece(),
+            Attachment::Cold(string) => string.read(),
+            Attachment::Shared(_) | Attachment::Omitted => {}
         }
     }
 }
@@ -77,6 +83,7 @@ impl Deref for Attachment {
         match self {
             Attachment::Shared(bytes) => bytes,
             Attachment::Generated(draws) => &draws.piece,
+            Attachment::Cold(string) => &string.reply,
             Attachment::Omitted => &[],
         }
     }

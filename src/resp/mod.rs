@@ -9,6 +9,7 @@
 
 mod args;
 mod attachment;
+mod cold;
 mod double;
 mod output;
 pub mod parser;
@@ -22,6 +23,7 @@ pub(crate) use attachment::MAX_REPLY_BYTES;
 #[cfg(test)]
 pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
+pub(crate) use cold::ColdOutput;
 pub use double::DoubleText;
 pub(crate) use output::{BLOCK_BYTES, Overflow};
 pub use output::{Mark, Out};

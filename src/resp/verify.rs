@@ -31,6 +31,7 @@ impl Out {
                     one.read(element)?;
                     counter.missing -= one.finish()? * i128::from(count);
                 }
+                Attachment::Cold(_) => counter.read(b"$0\r\n")?,
                 Attachment::Omitted => return None,
             }
             from = *offset;

@@ -8,17 +8,19 @@
 use bytes::Bytes;
 
 use super::attachment::{Attachment, RandomDraws};
+use super::cold::ColdString;
 use super::double::DoubleText;
 use super::output::{Mark, Out};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit;
+use crate::tier::Stub;
 use crate::types::numbers::as_integer;
 
 /// A value of this many bytes or more is sent from its own allocation; smaller ones are copied into the reply.
 pub const ATTACH_MIN_BYTES: usize = 16 * 1024;
 
 /// The most bytes that a bulk string adds to its content, with room for the header of the next value.
-const BULK_FRAME_BYTES: usize = 32;
+pub(super) const BULK_FRAME_BYTES: usize = 32;
 
 /// The protocol version a client speaks (HELLO).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -191,6 +193,17 @@ impl<'a> Writer<'a> {
     pub fn bulk_int(&mut self, n: i64) {
         let mut digits = itoa::Buffer::new();
         self.bulk(digits.format(n).as_bytes());
+    }
+
+    /// Writes a bulk string that is fetched from the SSD tier before it is sent.
+    #[cold]
+    pub(crate) fn bulk_cold(&mut self, stub: &Stub) {
+        rare_path!("a reply has a cold string");
+        stub.count_hit();
+        if self.room().is_some() {
+            self.out.attach(Attachment::Cold(Box::new(ColdString { stub: stub.clone(), reply: Vec::new() })));
+            self.out.buf.extend_from_slice(b"\r\n");
+        }
     }
 
     /// Writes a bulk string. A large one is referenced from the output buffer instead of copied into it.

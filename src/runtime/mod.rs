@@ -37,6 +37,7 @@ mod signal;
 mod socket;
 #[expect(unsafe_code)]
 mod start;
+pub(crate) mod storage;
 pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod testing;

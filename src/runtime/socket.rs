@@ -347,7 +347,7 @@ impl Sending {
     fn held_bytes(&self) -> usize {
         match self.out.attached.get(self.attachments_sent) {
             Some((_, Attachment::Shared(_))) => self.held - self.attachment_offset,
-            Some((_, Attachment::Generated(_) | Attachment::Omitted)) | None => self.held,
+            Some((_, Attachment::Generated(_) | Attachment::Cold(_) | Attachment::Omitted)) | None => self.held,
         }
     }
 
@@ -410,7 +410,8 @@ impl Sending {
             if part.is_empty() && part.has_more() {
                 part.next_piece();
             }
-            if !add(&part[mem::take(&mut begun)..]) || part.has_more() {
+            // A cold string has cost a blocking read, so each gets a send of its own.
+            if !add(&part[mem::take(&mut begun)..]) || part.has_more() || matches!(part, Attachment::Cold(_)) {
                 return;
             }
         }

@@ -171,6 +171,10 @@ impl Executors {
         start_with(self.kind, members, cpus, run)
     }
 
+    pub(crate) fn driver(&self) -> DriverKind {
+        self.kind
+    }
+
     pub fn append(&mut self, more: Executors) {
         self.threads.extend(more.threads);
     }
@@ -313,10 +317,12 @@ fn start_with<M: Send + 'static>(
         };
         let report = move |made| drop(ready.send(made));
         let serve = move |glommio: Option<&LocalExecutor>| serve(kind, mailboxes, run, report, go, &all_made, glommio);
-        threads.push(threads::spawn(kind, &name, cpu, serve).map_err(|error| match error {
-            SpawnError::Thread(error) => StartError::Other { what: "thread", error: error.to_string() },
-            SpawnError::Executor(error) => ring_error("executor", error),
-        })?);
+        threads.push(threads::spawn(kind, &name, cpu, threads::IDLE_RING_DEPTH, serve).map_err(
+            |error| match error {
+                SpawnError::Thread(error) => StartError::Other { what: "thread", error: error.to_string() },
+                SpawnError::Executor(error) => ring_error("executor", error),
+            },
+        )?);
         let made = driver.recv().unwrap_or_else(|_| Err(io::Error::other("the executor exited during start-up")));
         made.map_err(|error| match kind {
             DriverKind::IoUring => ring_error("io_uring", error),

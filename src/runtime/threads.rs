@@ -22,10 +22,10 @@ use tracing::warn;
 use super::io::DriverKind;
 use crate::base::memory;
 
-/// The minimum memory that glommio registers for its own I/O, which Basalt does not use.
+/// The minimum memory that glommio registers for its own I/O. The tier takes further buffers from the heap.
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
-/// The depth of glommio's own rings, which Basalt does not use.
-const GLOMMIO_RING_DEPTH: usize = 8;
+/// The depth of glommio's own rings on an executor that does not use them.
+pub(super) const IDLE_RING_DEPTH: usize = 8;
 /// glommio's interval of preemption. Tasks yield by themselves, and the timer would wake an idle executor.
 const NEVER: Duration = Duration::from_secs(i32::MAX as u64);
 /// How long to wait for the kernel to stop counting an exited trial thread against the thread limit.
@@ -58,6 +58,7 @@ pub(super) fn spawn<T: Send + 'static, J: FnOnce(Option<&LocalExecutor>) -> T + 
     kind: DriverKind,
     name: &str,
     cpu: Option<usize>,
+    ring_depth: usize,
     job: J,
 ) -> Result<Thread<T>, SpawnError> {
     static SERIAL: AtomicUsize = AtomicUsize::new(1);
@@ -75,7 +76,9 @@ pub(super) fn spawn<T: Send + 'static, J: FnOnce(Option<&LocalExecutor>) -> T + 
             take_job.recv().ok().map(|job: Box<J>| job(glommio))
         };
         match kind {
-            DriverKind::IoUring => run_with_glommio(run).map_err(|error| report_start(Err(error))).ok().flatten(),
+            DriverKind::IoUring => {
+                run_with_glommio(ring_depth, run).map_err(|error| report_start(Err(error))).ok().flatten()
+            }
             DriverKind::Epoll => run(None),
         }
     };
@@ -92,14 +95,14 @@ fn report_start(outcome: Result<(), SpawnError>) -> bool {
     report.is_some_and(|report| report.send(outcome).is_ok())
 }
 
-fn run_with_glommio<T>(run: impl FnOnce(Option<&LocalExecutor>) -> T) -> Result<T, SpawnError> {
+fn run_with_glommio<T>(ring_depth: usize, run: impl FnOnce(Option<&LocalExecutor>) -> T) -> Result<T, SpawnError> {
     try_one_more_thread().map_err(SpawnError::Thread)?;
     park_on_panic_at_start();
     let before = memory::thread_bytes();
     // The thread is already pinned if a CPU was given. `Placement::Fixed` would read the topology of all CPUs again
     // for each executor, and fail without /sys.
     let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES).preempt_timer(NEVER);
-    let executor = builder.ring_depth(GLOMMIO_RING_DEPTH).make().map_err(|error| match error {
+    let executor = builder.ring_depth(ring_depth).make().map_err(|error| match error {
         GlommioError::IoError(error) => SpawnError::Executor(error),
         error => SpawnError::Executor(io::Error::other(error.to_string())),
     })?;

@@ -21,7 +21,7 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::replication::ReplicaCapabilities;
 use crate::net::Endpoints;
 use crate::resp::parser::Parser;
-use crate::resp::{Mark, Out, Overflow, OwnedArgs};
+use crate::resp::{ColdOutput, Mark, Out, Overflow, OwnedArgs};
 use crate::runtime::{ExecutorId, ReceiveStep, SocketId};
 use crate::tracking::Settings;
 use crate::transaction::waiters::Waiter;
@@ -251,6 +251,8 @@ pub(crate) struct Output {
     pub hold: Hold,
     /// Earlier output that is in the reply gate.
     pub withheld: Option<Box<Withheld>>,
+    /// Still earlier output that waits for the SSD tier.
+    pub cold: Option<Box<ColdOutput>>,
     /// Push messages that are delayed until the client's running command has replied.
     pub held: Option<Box<Out>>,
     /// Whether the reply to the running command is suppressed.
@@ -285,17 +287,24 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// Returns whether all output that has passed the reply gate is sent.
+    #[inline]
+    pub(crate) fn can_send(&self) -> bool {
+        self.sending_bytes == 0 && self.cold.is_none()
+    }
+
     /// Returns whether more output may be sent once the send in flight has completed.
     #[inline]
     pub(crate) fn has_more_to_send(&self) -> bool {
         !self.ready.is_empty()
             || self.missed_invalidations
+            || self.cold.is_some()
             || self.withheld.as_ref().is_some_and(|withheld| !withheld.released.is_empty())
     }
 
     #[inline]
     pub(crate) fn withheld_bytes(&self) -> usize {
-        self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
+        self.withheld.as_ref().map_or(0, |withheld| withheld.bytes()) + self.cold.as_ref().map_or(0, |cold| cold.len())
     }
 
     /// Returns the size of the output that waits for no earlier reply.
@@ -343,7 +352,7 @@ pub(crate) struct Client {
 impl Client {
     /// Returns whether a command of the client waits for the node, as opposed to a key or the client itself.
     pub(crate) fn waits_for_node(&self) -> bool {
-        (self.paused_by.any() || !self.output.replies.is_empty())
+        (self.paused_by.any() || !self.output.replies.is_empty() || self.output.cold.is_some())
             && self.blocked.is_none()
             && self.output.sending_bytes == 0
     }
@@ -377,6 +386,7 @@ impl Client {
             ready: Out::default(),
             hold: Hold::NONE,
             withheld: None,
+            cold: None,
             held: None,
             muted: false,
             sending_bytes: 0,

@@ -58,6 +58,7 @@ pub(crate) use clients::pauses::{Pause, WritePauseReason};
 pub(crate) use clients::tls::user_named_by;
 pub(crate) use cluster::migration;
 pub(crate) use data::loading;
+pub(crate) use data::tier::TIER_POLL;
 pub(crate) use env::Env;
 pub(crate) use mesh::message::{
     Arrival, Handover, HandoverPeer, Message, Notice, post_notice, post_notice_to_others, send_to_control,
@@ -139,6 +140,7 @@ pub(crate) struct Shard {
 pub(crate) fn start(core: &Rc<Core<Shard>>) {
     attach_executor(core);
     core.with(|shard, io| _ = shard.env.shared.of(shard.env.id).listeners.set(io.shared_listeners()));
+    core.with(|shard, io| shard.data.start_tier(io));
     data::background::start(core);
     if core.with(|shard, _| shard.env.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
@@ -195,6 +197,7 @@ impl Service for Shard {
                 }
             }
             Event::Readable { token: group_ports::SIGNAL_TOKEN } => self.on_group_ports_signal(io),
+            Event::Readable { token: data::tier::SIGNAL_TOKEN } => self.data.on_tier_signal(),
             Event::Readable { .. } => self.migrate_pool.on_event(io, event),
         }
     }
@@ -243,6 +246,7 @@ impl Service for Shard {
         if has_heavy_work {
             self.run_heavy_work(io);
         }
+        self.end_tier_tick(io);
         self.publish_effects(io);
         if self.place_bundles(io) {
             // A tick of its own costs more than a light part. A heavy part would delay the sends and the wake-ups.

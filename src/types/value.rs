@@ -5,6 +5,7 @@ use bytes::Bytes;
 pub use super::Kind;
 use super::Object;
 pub use super::compressed::CompressedStr;
+use crate::tier::Stub;
 
 /// A borrowed string value in its stored encoding.
 #[derive(Clone, Copy)]
@@ -52,12 +53,22 @@ pub enum Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongType;
 
+/// Why a key's string is unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StringError {
+    WrongType,
+    /// The SSD tier has lost it.
+    Unreadable,
+}
+
 /// A borrowed value of any type in its stored encoding.
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(StrRef<'a>),
     /// A string that is stored compressed.
     Compressed(CompressedStr<'a>),
+    /// A string in the SSD tier.
+    Cold(&'a Stub),
     /// A small collection as packed bytes, whose format depends on the type.
     Packed(Kind, &'a [u8]),
     Object(&'a Object),

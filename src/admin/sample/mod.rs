@@ -147,6 +147,7 @@ impl Sampler {
         frame.cluster = cluster_groups::headline(&now);
         frame.stats = node::stats(&now, before, latency_us);
         frame.stats.extend(node::miss_ratios(&now));
+        frame.stats.extend(node::tier(&now, before));
         frame.panels = cluster_groups::panels(&now);
         frame.panels.extend(group::members(&now).map(|members| (Topic::Members, members)));
         frame.panels.extend([

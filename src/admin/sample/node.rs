@@ -150,6 +150,33 @@ pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_u
     ]
 }
 
+/// Returns the figures of the SSD tier, if the node has one.
+pub(super) fn tier(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Vec<Stat> {
+    if now.text("tier_size_bytes").is_empty() {
+        return Vec::new();
+    }
+    let rate = |name| now.rate(before, name);
+    let ratio = |part, whole| Some(rate(part)? / rate(whole).filter(|whole| *whole > 0.0)?);
+    let figure = |label, value, detail| Stat { label, value, detail };
+    vec![
+        figure(
+            "SSD tier",
+            bytes(now.number("tier_used_bytes")),
+            format!("of {}", bytes(now.number("tier_size_bytes"))),
+        ),
+        figure(
+            "Hits from SSD",
+            format_or_dash(ratio("tier_hits", "keyspace_hits").map(|share| share.min(1.0)), percent),
+            format!("{} per read", format_or_dash(ratio("tier_read_usec", "tier_reads"), microseconds)),
+        ),
+        figure(
+            "SSD writes/s",
+            format_or_dash(rate("tier_written_bytes"), bytes),
+            format!("{} in all", bytes(now.number("tier_written_bytes"))),
+        ),
+    ]
+}
+
 /// Returns the miss ratios at half, the same and twice `maxmemory`, or nothing if the node does not estimate them.
 pub(super) fn miss_ratios(now: &InfoSnapshot) -> Vec<Stat> {
     if !["collecting", "ready"].contains(&now.text("miss_ratio_estimate")) {

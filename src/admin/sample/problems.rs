@@ -11,6 +11,7 @@ const EVENT_SECONDS: f64 = 60.0;
 /// The share of the time for which writers must wait.
 const MIN_WAIT_SHARE: f64 = 0.1;
 const CHECK_DISK: &str = "Check the space and the permissions of 'dir'. The log has the error.";
+const CHECK_TIER: &str = "Check the disk of 'tier-dir'.";
 const CHECK_REPLICA: &str = "Check the replica and its network. The log has the reason.";
 
 /// Rows of a name in INFO, the problem, and its remedy.
@@ -38,6 +39,7 @@ const ERROR_CODES: Rules = &[
 ];
 
 const COUNTERS: Rules = &[
+    ("tier_unreadable", "Values in the SSD tier are unreadable", CHECK_TIER),
     ("replica_disconnections", "A replica has disconnected", CHECK_REPLICA),
     (
         "rejected_connections",
@@ -63,6 +65,7 @@ const COUNTERS: Rules = &[
 
 const WAITS: Rules = &[
     ("eviction", "Writers wait for eviction", "Lower maxmemory-samples."),
+    ("tier", "Writers wait for the SSD tier", "Use a faster disk, or raise tier-size."),
     ("disk", "Writers wait for the append-only file", "Use a faster disk."),
     ("majority", "Writers wait for the group's majority", "Check the members, or raise repl-backlog-size."),
     ("replica", "Writers wait for a replica", "Speed up its link, or leave more memory above maxmemory."),
@@ -124,7 +127,12 @@ fn states(now: &InfoSnapshot) -> Vec<Problem> {
         ),
     ];
     let loading = (now.text("loading") == "1", "Commands are refused while the data loads", "Wait for the load.");
-    let all = failed.chain([loading]).chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
+    let tier = [
+        (now.text("tier_failing") == "1", "The SSD tier cannot write", CHECK_TIER),
+        (now.text("tier_full") == "1", "The SSD tier is full", "Raise tier-size, or delete keys."),
+    ];
+    let all =
+        failed.chain([loading]).chain(tier).chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
     all.filter(|(applies, ..)| *applies).map(|(_, text, remedy)| Problem { text: format!("{text}."), remedy }).collect()
 }
 

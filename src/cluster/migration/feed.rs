@@ -24,12 +24,14 @@ use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, keys};
 use crate::journal::log::LogBatch;
 use crate::keyspace::{Exported, Hasher, Keyspace, Policy, first_position, slot_at};
+use crate::rdb::Access;
 use crate::resp::parser::{Limits, MAX_BULK_BYTES, Parsed, Parser};
 use crate::resp::{Args, write_command};
 use crate::slots::{SLOTS, SlotSet, slot_of};
+use crate::tier::{Stub, Values};
 use crate::types::Object;
 use crate::types::numbers::parse_u64;
-use crate::types::value::ValueRef;
+use crate::types::value::{StrRef, ValueRef};
 
 /// The amount of unsent output at which the snapshot waits for the target.
 const WINDOW_BYTES: usize = 512 << 10;
@@ -85,8 +87,19 @@ pub(crate) struct Part {
     contents: Contents,
 }
 
+/// A key whose value is in the SSD tier. Its stub keeps that value while it is fetched.
+struct ColdKey {
+    db: usize,
+    key: Key,
+    stub: Stub,
+    expire_at_ms: Option<u64>,
+    access: Access,
+}
+
 #[derive(Default)]
 struct Contents {
+    cold: Vec<ColdKey>,
+    cold_bytes: usize,
     commands: LogBatch,
     large: Vec<CollectionSnapshot>,
     has_expiring_members: bool,
@@ -94,13 +107,17 @@ struct Contents {
 
 impl Contents {
     fn add(&mut self, key: Exported<'_>) {
+        if let Exported { db, key, value: ValueRef::Cold(stub), expire_at_ms, access } = key {
+            self.cold_bytes += key.len() + stub.len();
+            return self.cold.push(ColdKey { db, key: key.into(), stub: stub.clone(), expire_at_ms, access });
+        }
         self.has_expiring_members |=
             matches!(key.value, ValueRef::Object(Object::Set(set)) if set.earliest_expiry().is_some());
         self.large.extend(write_key(&mut self.commands, key));
     }
 
     fn weight(&self) -> usize {
-        self.commands.bytes.len() + self.large.len() * LARGE_VALUE_BYTES
+        self.commands.bytes.len() + self.cold_bytes + self.large.len() * LARGE_VALUE_BYTES
     }
 }
 
@@ -146,6 +163,23 @@ impl Part {
             }
         };
         Part { number, hasher: keyspace.hasher().clone(), covered, contents }
+    }
+
+    /// Returns the stubs to fetch for [`Part::add_cold_values`].
+    pub(crate) fn stubs(&self) -> Vec<Stub> {
+        self.contents.cold.iter().map(|cold| cold.stub.clone()).collect()
+    }
+
+    /// Completes the part. A key whose value is unreadable stays cold, and fails the migration.
+    pub(crate) fn add_cold_values(&mut self, values: &Values) {
+        let contents = &mut self.contents;
+        for (cold, (_, text)) in std::mem::take(&mut contents.cold).into_iter().zip(values.iter()) {
+            let ColdKey { db, ref key, expire_at_ms, access, .. } = cold;
+            match text.map(|text| ValueRef::Str(StrRef::Inline(text))) {
+                Ok(value) => contents.add(Exported { db, key, value, expire_at_ms, access }),
+                Err(_) => contents.cold.push(cold),
+            }
+        }
     }
 }
 
@@ -288,6 +322,9 @@ impl Feed {
                         self.reading = ReadState::Idle;
                     }
                     self.emit_keys(out, &piece);
+                }
+                ReadState::Arrived(part) if !part.contents.cold.is_empty() => {
+                    return Err("A value in the source's SSD tier is unreadable");
                 }
                 ReadState::Arrived(part) if part.number <= self.next_number => self.emit_part(out),
                 ReadState::Arrived(_) | ReadState::Idle => {

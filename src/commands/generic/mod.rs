@@ -103,9 +103,9 @@ fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
     if from == to {
         return;
     }
-    if let Some(taken) = ctx.keys.take(from) {
+    if let Some(taken) = ctx.keys.take_moving(from) {
         let old = ctx.keys.kind_to_replace(to);
-        ctx.keys.put(to, taken);
+        ctx.keys.put_moving(to, taken);
         ctx.event(from, "rename_from");
         ctx.event(to, "rename_to");
         ctx.keys.announce_replaced(to, old);
@@ -129,7 +129,7 @@ pub(crate) fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let exists = ctx.keys.kind(key).is_some();
     let is_taken = exists && ctx.keys.in_db(target).kind(key).is_some();
     let moves = exists && (replaces || !is_taken);
-    let taken = if moves { ctx.keys.take(key) } else { None };
+    let taken = if moves { ctx.keys.take_moving(key) } else { None };
     ctx.out.int(taken.is_some() as i64);
     if let Some(taken) = taken {
         // Only Valkey 9.2 knows REPLACE.
@@ -140,7 +140,7 @@ pub(crate) fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             ctx.propagate_as(&[b"MOVE", key, args.get(2)]);
         }
         let old = ctx.keys.in_db(target).kind_to_replace(key);
-        ctx.keys.in_db(target).put(key, taken);
+        ctx.keys.in_db(target).put_moving(key, taken);
         ctx.event(key, "move_from");
         ctx.keys.in_db(target).event(key, EventClass::Generic, "move_to");
         ctx.keys.in_db(target).announce_replaced(key, old);

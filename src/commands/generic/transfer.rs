@@ -34,7 +34,7 @@ pub(crate) fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Err(SAME_OBJECT_ERROR);
     }
     let copies = ctx.keys.touch(from) && (ctx.keys.in_db(target).kind(to).is_none() || existing == IfExists::Replace);
-    let copied = if copies { ctx.keys.copy(from) } else { None };
+    let copied = if copies { ctx.keys.try_copy(from)? } else { None };
     ctx.out.int(copied.is_some() as i64);
     if let Some(mut copied) = copied {
         let _room = Room::reserve(ctx, copied.value.heap_bytes())?;
@@ -74,7 +74,7 @@ fn copy_options(databases: usize, db: usize, args: &Args<'_>) -> Result<(usize, 
 /// DUMP key
 pub(crate) fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let copied = if ctx.keys.touch(key) { ctx.keys.copy(key) } else { None };
+    let copied = if ctx.keys.touch(key) { ctx.keys.try_copy(key)? } else { None };
     match copied {
         Some(taken) if !transit::may_allocate(2 * taken.value.heap_bytes()) => return Err(Error::OutOfMemory),
         Some(taken) => ctx.out.bulk_owned(rdb::dump_in(ctx.dialect, taken.value.as_ref(), ctx.compression)),

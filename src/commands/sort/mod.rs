@@ -18,7 +18,7 @@ use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::room::Room;
-use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueRef};
+use crate::keyspace::{CollectionRef, EventClass, KeyView, StringError, ValueRef};
 use crate::resp::{Args, Writer};
 use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
@@ -309,7 +309,11 @@ impl Query {
             ValueRef::Packed(Kind::Zset, bytes) => (Kind::Zset, zset::compact::len(bytes)),
             ValueRef::Object(Object::Set(set)) => (Kind::Set, SetRef::at(set, now_ms).len()),
             ValueRef::Object(object @ (Object::List(_) | Object::Zset(_))) => (object.kind(), object.len()),
-            ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {
+            ValueRef::Packed(..)
+            | ValueRef::Object(_)
+            | ValueRef::Str(_)
+            | ValueRef::Compressed(_)
+            | ValueRef::Cold(_) => {
                 return Err(Error::WrongType);
             }
         };
@@ -342,7 +346,7 @@ impl Query {
             },
             ValueRef::Packed(_, bytes) => push_members(SetRef::Compact(bytes), wanted, &mut elements),
             ValueRef::Object(Object::Set(set)) => push_members(SetRef::at(set, now_ms), wanted, &mut elements),
-            ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {}
+            ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => {}
         }
         Ok(elements)
     }
@@ -511,7 +515,8 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
     match field {
         None => match keys.string(key) {
             Ok(Some(value)) => values.push(Some(super::string::bytes_of(value, &mut itoa::Buffer::new()))),
-            Ok(None) | Err(_) => values.push(None),
+            Err(StringError::Unreadable) => crate::tier::Unreadable.stop_node(),
+            Ok(None) | Err(StringError::WrongType) => values.push(None),
         },
         Some(field) => match keys.collection::<Hash>(key) {
             Ok(Some(CollectionRef::Packed(bytes))) => match hash::compact::get(bytes, field, now_ms) {

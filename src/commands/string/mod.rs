@@ -30,7 +30,7 @@ pub(crate) use set::{msetex, psetex, set, setex, setnx};
 use super::options::Lifetime;
 use super::split::Split;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{Expiry, Kind, NewStr, StrRef};
+use crate::keyspace::{Expiry, Kind, NewStr, StrOrStub, StrRef};
 use crate::resp::{Args, Writer};
 
 /// Returns argument `i` as a value to store. A large argument keeps the allocation it was received in.
@@ -44,11 +44,12 @@ fn new_string<'a>(args: &Args<'a>, i: usize) -> NewStr<'a> {
 
 /// Writes a stored string as a reply.
 #[inline]
-pub(super) fn write_string(out: &mut Writer<'_>, value: StrRef<'_>) {
+fn write_string(out: &mut Writer<'_>, value: StrOrStub<'_>) {
     match value {
-        StrRef::Int(n) => out.bulk_int(n),
-        StrRef::Inline(bytes) => out.bulk(bytes),
-        StrRef::Shared(bytes) => out.bulk_shared(bytes),
+        StrOrStub::Str(StrRef::Int(n)) => out.bulk_int(n),
+        StrOrStub::Str(StrRef::Inline(bytes)) => out.bulk(bytes),
+        StrOrStub::Str(StrRef::Shared(bytes)) => out.bulk_shared(bytes),
+        StrOrStub::Stub(stub) => out.bulk_cold(stub),
     }
 }
 
@@ -76,7 +77,7 @@ fn delete(ctx: &mut Ctx<'_>, key: &[u8]) -> bool {
 /// Replies with the string at `key`, or null. Returns whether the key exists.
 #[inline]
 fn reply_with_string(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
-    match ctx.keys.string(key)? {
+    match ctx.keys.string_or_stub(key)? {
         Some(value) => {
             write_string(&mut ctx.out, value);
             Ok(true)
@@ -125,7 +126,7 @@ pub(crate) fn getex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let lifetime = getex_lifetime(args)?;
     let key = args.get(1);
     let now_ms = ctx.keys.now_ms();
-    let Some(value) = ctx.keys.string(key)? else {
+    let Some(value) = ctx.keys.string_or_stub(key)? else {
         ctx.out.null();
         return Ok(());
     };
@@ -180,7 +181,7 @@ pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 #[inline]
 pub(super) fn get_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
-    match ctx.keys.string(args.get(index)) {
+    match ctx.keys.string_or_stub(args.get(index)) {
         Ok(Some(value)) => write_string(&mut ctx.out, value),
         // A key of another type counts as missing, so that the other keys can still be read.
         Ok(None) | Err(_) => ctx.out.null(),

@@ -47,7 +47,7 @@ impl PlannedWrite<'_> {
             // With an image, a write to these copies a few small nodes, which adds little to its cost.
             ValueRef::Object(Object::List(_) | Object::Stream(_) | Object::Json(_)) => None,
             // The write itself takes as long as a copy.
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Packed(..) => None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => None,
         }
     }
 

@@ -96,9 +96,11 @@ impl<'a> Members<'a> {
             ValueRef::Packed(Kind::Zset, run) => Ok(Members::Sorted(ZsetRef::Compact(run))),
             ValueRef::Object(Object::Set(set)) => Ok(Members::Plain(SetRef::at(set, now_ms))),
             ValueRef::Object(Object::Zset(set)) => Ok(Members::Sorted(ZsetRef::Full(set))),
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
-                Err(Error::WrongType)
-            }
+            ValueRef::Str(_)
+            | ValueRef::Compressed(_)
+            | ValueRef::Cold(_)
+            | ValueRef::Packed(..)
+            | ValueRef::Object(_) => Err(Error::WrongType),
         }
     }
 

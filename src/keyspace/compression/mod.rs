@@ -227,6 +227,12 @@ impl Compressor {
         true
     }
 
+    /// Keeps a string from elsewhere for the running command, like a decompressed one.
+    pub(super) fn keep(&mut self, text: Vec<u8>) -> StrRef<'_> {
+        self.long = text.into();
+        StrRef::Shared(&self.long)
+    }
+
     /// Decompresses at least `range` of a compressed entry. Returns those bytes and the range's position in them.
     pub(super) fn read(&mut self, entry: &Entry, range: Range<usize>) -> (StrRef<'_>, Range<usize>) {
         if range.is_empty() {

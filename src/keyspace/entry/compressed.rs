@@ -59,7 +59,7 @@ impl Entry {
         let text: &[u8] = match self.value() {
             ValueRef::Str(StrRef::Inline(text)) => text,
             ValueRef::Str(StrRef::Shared(text)) => text,
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) => return None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Cold(_) => return None,
             ValueRef::Packed(..) | ValueRef::Object(_) => return None,
         };
         (MIN_VALUE_BYTES..=MAX_VALUE_BYTES).contains(&text.len()).then_some(text)
@@ -143,7 +143,7 @@ impl Entry {
 
     /// Returns a new entry with this key, expiry and access clock. A new allocation has exactly the right size class,
     /// whereas a reallocation may keep a larger one.
-    fn with_value(&self, value: StoredValue<'_>) -> Entry {
+    pub(super) fn with_value(&self, value: StoredValue<'_>) -> Entry {
         Self::from_stored(self.tag(), self.key(), value, self.expire_at_ms(), self.clock())
     }
 
@@ -159,7 +159,7 @@ impl Entry {
         entry
     }
 
-    fn exchange_for(&mut self, mut entry: Entry) {
+    pub(super) fn exchange_for(&mut self, mut entry: Entry) {
         entry.set_marked(self.is_marked());
         *self = entry;
     }

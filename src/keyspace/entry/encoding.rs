@@ -91,6 +91,8 @@ encodings! {
         Growing = 3 | 19,
         /// A compressed string. See [`compressed`](super::compressed).
         Compressed = 13,
+        /// A string in the SSD tier. See [`cold`](super::cold).
+        Cold = 20,
     }
     packed {
         PackedList(List) = 4,

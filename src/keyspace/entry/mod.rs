@@ -7,7 +7,7 @@
 //!
 //! | bytes | |
 //! |---|---|
-//! | 4 | "modified in place" flag (1 bit), unused (1 bit), snapshot mark (1 bit), encoding (5 bits) and access clock (24 bits) |
+//! | 4 | "modified in place" flag (1 bit), "read" flag for the tier (1 bit), snapshot mark (1 bit), encoding (5 bits) and access clock (24 bits) |
 //! | 4 | key length (8 bits) and length of an inline value (24 bits), or `WIDE` |
 //! | 8 | only if `WIDE`: key length and value length, 4 bytes each |
 //! | 8 | only if the pointer's expiry bit is set: expiry as Unix time in milliseconds |
@@ -15,7 +15,7 @@
 //! | | value: inline bytes, an 8-byte integer or pointer, or an 8-aligned `Bytes` or `BytesMut` |
 //!
 //! A small collection is stored inline as packed bytes, which only its type can interpret. A large one is a pointer to
-//! an object. A [compressed] string is inline too.
+//! an object. A [compressed] string is inline too, and so is the stub of a [cold] one.
 //!
 //! Invariants
 //! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
@@ -23,6 +23,7 @@
 //! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
 //! - A string is stored as an integer only if it is exactly that integer's decimal form.
 
+mod cold;
 pub(super) mod compressed;
 mod encoding;
 mod layout;
@@ -234,12 +235,14 @@ impl Entry {
         self.set_header_word(self.header_word() & !MARK_BIT | if is_marked { MARK_BIT } else { 0 });
     }
 
-    /// Returns the value of a plain string entry. Panics for other types and for a compressed string.
+    /// Returns the value of a plain string entry. Panics for other types and for a compressed or cold string.
     #[inline]
     pub fn string(&self) -> StrRef<'_> {
         match self.value() {
             ValueRef::Str(text) => text,
-            ValueRef::Compressed(_) => unreachable!("a compressed string is read as a plain one"),
+            ValueRef::Compressed(_) | ValueRef::Cold(_) => {
+                unreachable!("a compressed or cold string is read as a plain one")
+            }
             ValueRef::Packed(kind, _) => unreachable!("a {} is read as a string", kind.name()),
             ValueRef::Object(object) => unreachable!("a {} is read as a string", object.kind().name()),
         }
@@ -259,6 +262,7 @@ impl Entry {
                 Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
                 Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
                 Encoding::Compressed => ValueRef::Compressed(self.compressed()),
+                Encoding::Cold => ValueRef::Cold(&*value.cast()),
                 any_packed!() => ValueRef::Packed(form.kind(), inline(value)),
                 any_object!() => ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned()),
             }
@@ -278,7 +282,7 @@ impl Entry {
                 Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
             }
             Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => None,
-            any_packed!() => None,
+            Encoding::Cold | any_packed!() => None,
         }
     }
 
@@ -379,6 +383,7 @@ impl Entry {
             ValueRef::Str(StrRef::Inline(text)) => Value::Str(Bytes::copy_from_slice(text)),
             ValueRef::Str(StrRef::Shared(text)) => Value::Str(text.clone()),
             ValueRef::Compressed(text) => Value::Str(text.to_vec().into()),
+            ValueRef::Cold(stub) => Value::Str(stub.read_or_stop().into()),
             ValueRef::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
             ValueRef::Object(object) => Value::Object(Box::new(object.clone())),
         }
@@ -394,6 +399,7 @@ impl Entry {
             }
             ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
             ValueRef::Str(StrRef::Shared(text)) => StoredValue::Shared(text.clone()),
+            ValueRef::Cold(stub) => return self.with_stub(stub.clone()),
             ValueRef::Compressed(_) => return self.duplicate_compressed(),
             ValueRef::Packed(kind, bytes) => StoredValue::Packed(kind, bytes),
             ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
@@ -430,16 +436,18 @@ impl Entry {
         match Encoding::of(word) {
             Encoding::Int => "int",
             Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
-            Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => RAW_ENCODING_NAME,
+            Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed | Encoding::Cold => {
+                RAW_ENCODING_NAME
+            }
             any_packed!() => match self.value() {
                 ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
-                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => {
+                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => {
                     unreachable!("a packed encoding holds bytes")
                 }
             },
             any_object!() => match self.value() {
                 ValueRef::Object(object) => object.encoding(),
-                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) => {
+                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => {
                     unreachable!("a full encoding holds an object")
                 }
             },
@@ -460,7 +468,7 @@ impl Entry {
         let own = unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.header_word()) {
-                Encoding::Int | Encoding::Inline => 0,
+                Encoding::Int | Encoding::Inline | Encoding::Cold => 0,
                 any_packed!() => 0,
                 any_object!() => {
                     good_size(size_of::<Object>()) + (*value.cast::<*mut Object>().read_unaligned()).heap_bytes()
@@ -505,6 +513,7 @@ impl Entry {
                     self.drop_compressed();
                     StoredValue::Shared(text.into())
                 }
+                Encoding::Cold => StoredValue::Shared(self.take_stub().read_or_stop().into()),
                 form @ any_packed!() => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
                     StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
@@ -656,6 +665,7 @@ impl Entry {
                     lazy_free::free_later(Box::from_raw(value.cast::<*mut Object>().read_unaligned()));
                 }
                 Encoding::Compressed => self.drop_compressed(),
+                Encoding::Cold => drop(self.take_stub()),
                 Encoding::Shared => retired::release(value.cast::<Bytes>().read()),
                 Encoding::Growing => value.cast::<BytesMut>().drop_in_place(),
             }

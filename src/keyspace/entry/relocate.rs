@@ -25,7 +25,7 @@ impl Relocate for Entry {
                 Encoding::Compressed => self.relocate_tail(mover),
                 Encoding::Shared => relocate_shared(&mut *value.cast::<Bytes>(), mover),
                 Encoding::Growing => relocate_growing(&mut *value.cast::<BytesMut>(), mover),
-                Encoding::Int | Encoding::Inline => {}
+                Encoding::Int | Encoding::Inline | Encoding::Cold => {}
                 any_packed!() => {}
                 any_object!() => {
                     let mut object = Box::from_raw(value.cast::<*mut Object>().read_unaligned());

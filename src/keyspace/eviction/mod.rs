@@ -24,6 +24,7 @@ pub(super) use sampling::Sampler;
 use super::Keyspace;
 use super::entry::Entry;
 use super::hash::KeyHash;
+use super::table::EntryPlace;
 
 /// Maximum samples in a row without a victim before eviction gives up until the next call.
 pub(crate) const MAX_SAMPLING_ROUNDS: usize = 8;
@@ -72,6 +73,11 @@ impl Keyspace {
         is_unlocked: &impl Fn(KeyHash) -> bool,
     ) -> Option<Evicted> {
         let (db, place, hash) = self.next_victim(policy, now_ms, min_score, is_unlocked)?;
+        Some(self.evict_at(policy, db, place, hash))
+    }
+
+    #[inline(always)]
+    pub(super) fn evict_at(&mut self, policy: &Policy, db: usize, place: EntryPlace, hash: KeyHash) -> Evicted {
         let entry = self.remove(db, place, hash);
         self.after_eviction(db, &entry);
         if policy.kind.is_adaptive() {
@@ -85,7 +91,7 @@ impl Keyspace {
         if self.changes.is_recording() {
             self.changes.note_evicted(db, hash, entry.key());
         }
-        Some(Evicted { db, bytes: entry.heap_bytes(), entry })
+        Evicted { db, bytes: entry.heap_bytes(), entry }
     }
 
     /// Returns the access clock for a key that a command creates.

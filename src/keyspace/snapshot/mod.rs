@@ -19,6 +19,7 @@
 //!
 //! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
+mod cold;
 mod digest;
 mod moving;
 mod selection;
@@ -41,6 +42,8 @@ use crate::rdb::pieces::StringWriter;
 use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, approximate_bytes, is_large, write_record_in};
 use crate::slots;
 use crate::types::Object;
+use cold::ColdKeys;
+pub(crate) use cold::ColdWindow;
 pub(crate) use digest::DataDigest;
 use digest::Digester;
 pub(crate) use selection::CopiedKeys;
@@ -145,12 +148,13 @@ pub(super) struct Snapshot {
     large: VecDeque<LargeValue>,
     /// The long strings that still have to be written.
     long_strings: Vec<LongString>,
+    cold: ColdKeys,
     /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
     /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, of the
-    /// `long_strings`, and of the `large` values whose keys were evicted.
+    /// `long_strings` and `cold` entries, and of the `large` values whose keys were evicted.
     queued_bytes: usize,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
@@ -222,7 +226,7 @@ impl RecordWriter {
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
             ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.format.compression,
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => Compression::None,
-            ValueRef::Compressed(_) | ValueRef::Packed(..) => self.format.compression,
+            ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => self.format.compression,
             ValueRef::Object(_) => Compression::None,
         };
         let access = self.policy.saved_access(entry.clock(), self.now_ms);
@@ -243,6 +247,7 @@ impl Snapshot {
             closed: VecDeque::new(),
             large: VecDeque::new(),
             long_strings: Vec::new(),
+            cold: ColdKeys::default(),
             closed_large: VecDeque::new(),
             mid_record: false,
             queued_bytes: 0,
@@ -268,6 +273,7 @@ impl Snapshot {
         branch.open.into_iter().for_each(|chunk| self.store_open_chunk(chunk));
         self.large.extend(branch.large);
         self.long_strings.extend(branch.long_strings);
+        self.cold.join(branch.cold);
         self.queued_bytes += branch.queued_bytes;
         self.stats.forced_keys += branch.stats.forced_keys;
         self.stats.keys += branch.stats.keys;
@@ -302,7 +308,10 @@ impl Snapshot {
     #[inline]
     fn write_entry(&mut self, chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         self.stats.keys += 1;
-        if let Some(digester) = &mut self.digester {
+        if let Some(stub) = entry.stub() {
+            self.defer_cold_string(chunk.db, entry, stub);
+            return chunk;
+        } else if let Some(digester) = &mut self.digester {
             digester.add_key(chunk.db, entry.key(), entry.value(), entry.expire_at_ms());
             return chunk;
         }
@@ -414,6 +423,10 @@ impl Snapshot {
         self.large.front().is_some_and(|large| {
             large.is_open || matches!(large.writer, ValueWriter::String(_)) || self.long_strings.is_empty()
         })
+    }
+
+    fn has_walked(&self, databases: usize) -> bool {
+        self.walk_db >= databases && self.detached.is_empty()
     }
 
     /// Writes one chunk of the first large value. Returns the bytes written.
@@ -542,7 +555,7 @@ fn is_long_string(entry: &Entry) -> bool {
         ValueRef::Str(StrRef::Shared(_)) => true,
         ValueRef::Str(StrRef::Inline(text)) => text.len() >= SHARED_BYTES,
         ValueRef::Compressed(text) => text.plain_len() >= SHARED_BYTES,
-        ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => false,
+        ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Cold(_) => false,
     }
 }
 
@@ -606,6 +619,10 @@ impl Keyspace {
                 spent += snapshot.write_long_string(&string);
             } else if snapshot.digester.as_mut().is_some_and(Digester::step) {
                 // The step's cost is counted below.
+            } else if snapshot.cold.is_full() || snapshot.cold.is_pending() && snapshot.has_walked(self.tables.len()) {
+                // Walking comes before this, so that the next window is ready for the disk.
+                let Some(bytes) = snapshot.write_cold_string() else { break };
+                spent += bytes;
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.walk_detached(&self.hasher);
             } else if awaits_table {

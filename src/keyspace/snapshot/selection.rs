@@ -47,7 +47,7 @@ impl CopiedKeys {
 
 impl Keyspace {
     /// Copies the keys with the names in `blocks` at once, without affecting a running snapshot. Returns `None` if they
-    /// exceed `max_bytes`. No other shard may be borrowing a key.
+    /// exceed `max_bytes` or need the tier. No other shard may be borrowing a key.
     pub(crate) fn copy_named_keys(
         &self,
         blocks: &[Bytes],
@@ -68,7 +68,7 @@ impl Keyspace {
                 }
             }
         }
-        Some(CopiedKeys(copy))
+        (!copy.cold.is_pending()).then(|| CopiedKeys(copy))
     }
 
     /// Makes the snapshot that has just begun wait for [`Keyspace::select_keys`].

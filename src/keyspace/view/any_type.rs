@@ -3,9 +3,44 @@
 use super::KeyView;
 use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW_ENCODING_NAME};
 use crate::keyspace::eviction::Policy;
+use crate::tier::Stub;
 use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Value};
 
+/// A value on its way to another key. A cold one stays in the tier.
+pub(crate) enum MovingValue {
+    Warm(DetachedValue),
+    Cold { stub: Stub, expire_at_ms: Option<u64> },
+}
+
 impl KeyView<'_> {
+    /// Removes the key, and returns its value for [`Self::put_moving`].
+    pub(crate) fn take_moving(&mut self, key: &[u8]) -> Option<MovingValue> {
+        let Some(stub) = self.stub(key).cloned() else { return self.take(key).map(MovingValue::Warm) };
+        let expire_at_ms = self.expire_at_ms(key)?;
+        self.remove(key);
+        Some(MovingValue::Cold { stub, expire_at_ms })
+    }
+
+    /// Stores a value as a new key, discarding any existing one.
+    pub(crate) fn put_moving(&mut self, key: &[u8], value: MovingValue) {
+        match value {
+            MovingValue::Warm(taken) => self.put(key, taken),
+            MovingValue::Cold { stub, expire_at_ms } => {
+                self.discard(key);
+                let hash = self.hash(key);
+                let empty = Entry::new(hash.tag(), key, NewStr::Copy(b""), expire_at_ms, self.new_clock(hash));
+                self.insert_entry(hash, empty.with_stub(stub));
+                self.record_creation(hash, key);
+                self.record_modification(hash, key);
+            }
+        }
+    }
+
+    pub(super) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
+        let place = self.space.tiering.is_on.then(|| self.lookup(key))??;
+        self.table().entry(place).stub()
+    }
+
     /// Removes the key and returns its value and expiry.
     pub fn take(&mut self, key: &[u8]) -> Option<DetachedValue> {
         let place = self.lookup(key)?;

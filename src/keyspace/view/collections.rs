@@ -17,7 +17,7 @@ impl KeyView<'_> {
         match self.table().entry(place).value() {
             ValueRef::Packed(kind, bytes) if kind == T::KIND => Ok(Some(CollectionRef::Packed(bytes))),
             ValueRef::Object(object) => T::of(object).map(|full| Some(CollectionRef::Full(full))).ok_or(WrongType),
-            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) => Err(WrongType),
+            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => Err(WrongType),
         }
     }
 
@@ -35,7 +35,7 @@ impl KeyView<'_> {
         match table.entry(table.find(hash, key)?).value() {
             ValueRef::Packed(kind, bytes) if kind == T::KIND => Some(CollectionRef::Packed(bytes)),
             ValueRef::Object(object) => T::of(object).map(CollectionRef::Full),
-            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) => None,
+            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => None,
         }
     }
 
@@ -64,7 +64,7 @@ impl KeyView<'_> {
         }
         match self.table().entry(place).value() {
             ValueRef::Packed(_, bytes) => Ok(Some(CollectionMut::Packed(bytes))),
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => Err(WrongType),
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => Err(WrongType),
         }
     }
 

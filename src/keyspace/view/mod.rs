@@ -8,6 +8,7 @@ mod sampling;
 mod strings;
 
 use claims::KeyLocation;
+pub(crate) use strings::StrOrStub;
 pub use strings::StrPart;
 
 use super::changes::{ChangeKind, EventClass};
@@ -18,7 +19,7 @@ use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::base::clock::Now;
-use crate::types::value::{Expiry, Kind, NewStr, ValueRef, WrongType};
+use crate::types::value::{Expiry, Kind, NewStr, StringError, ValueRef};
 
 /// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
 /// never matches.
@@ -449,7 +450,7 @@ impl KeyView<'_> {
     /// Returns the string at `key` as writable bytes, zero-extended to at least `min_len`. Creates a missing key,
     /// copies a shared value and converts an integer to text. Growth is amortised, and the expiry is kept. A caller
     /// that modifies the bytes must call [`Self::changed`].
-    pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], WrongType> {
+    pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], StringError> {
         let place = match self.lookup(key) {
             Some(place) => place,
             None => {
@@ -461,9 +462,9 @@ impl KeyView<'_> {
             }
         };
         if self.table().entry(place).kind() != Kind::String {
-            return Err(WrongType);
+            return Err(StringError::WrongType);
         }
-        Ok(self.string_bytes_mut_at(key, place, min_len))
+        self.string_bytes_mut_at(key, place, min_len)
     }
 
     /// Returns whether a read-only command may modify the string at `key`. Returns false on a replica, while clients

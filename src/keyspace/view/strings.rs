@@ -1,4 +1,4 @@
-//! Reads of strings, and the points at which `value-compression` sees their reads and writes.
+//! Reads of strings, and the points at which `value-compression` and the tier see their reads and writes.
 
 use std::ops::Range;
 
@@ -7,7 +7,8 @@ use super::claims::KeyLocation;
 use crate::keyspace::compression::{Compressor, Heat};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::table::EntryPlace;
-use crate::types::value::{Expiry, Kind, NewStr, StrRef, WrongType};
+use crate::tier::Stub;
+use crate::types::value::{DetachedValue, Expiry, Kind, NewStr, StrRef, StringError, Value, WrongType};
 
 /// A range of a string: bytes that contain it, and its position in them.
 pub struct StrPart<'a> {
@@ -15,10 +16,17 @@ pub struct StrPart<'a> {
     pub range: Range<usize>,
 }
 
+/// A string for a reply.
+#[derive(Clone, Copy)]
+pub(crate) enum StrOrStub<'a> {
+    Str(StrRef<'a>),
+    Stub(&'a Stub),
+}
+
 impl KeyView<'_> {
     /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, StringError> {
         match self.lookup_counted(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
@@ -27,7 +35,7 @@ impl KeyView<'_> {
 
     /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
     #[inline]
-    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, StringError> {
         match self.lookup(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
@@ -51,19 +59,46 @@ impl KeyView<'_> {
         &mut self,
         key: &[u8],
         choose: impl FnOnce(usize) -> Range<usize>,
-    ) -> Result<Option<StrPart<'_>>, WrongType> {
+    ) -> Result<Option<StrPart<'_>>, StringError> {
         let Some(place) = self.lookup_counted(key) else { return Ok(None) };
         let (entry, compressor) = self.read_string_entry(place)?;
         let range = choose(length_of(entry));
-        let (bytes, range) =
-            if entry.is_compressed() { compressor.read(entry, range) } else { (entry.string(), range) };
+        let (bytes, range) = match entry.stub() {
+            Some(stub) => (compressor.keep(read_cold(stub)?), range),
+            None if entry.is_compressed() => compressor.read(entry, range),
+            None => (entry.string(), range),
+        };
         Ok(Some(StrPart { bytes, range }))
     }
 
+    /// Returns the string that [`Self::string`] would return, but does not wait for the tier.
     #[inline]
-    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, WrongType> {
+    pub(crate) fn string_or_stub(&mut self, key: &[u8]) -> Result<Option<StrOrStub<'_>>, StringError> {
+        let Some(place) = self.lookup_counted(key) else { return Ok(None) };
         let (entry, compressor) = self.read_string_entry(place)?;
-        Ok(if entry.is_compressed() { compressor.read(entry, 0..length_of(entry)).0 } else { entry.string() })
+        Ok(Some(match entry.stub() {
+            Some(stub) => StrOrStub::Stub(stub),
+            None => StrOrStub::Str(warm_string(entry, compressor)),
+        }))
+    }
+
+    /// Returns what [`Self::copy`] would, but fails where that would stop the node for an unreadable value.
+    pub(crate) fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, StringError> {
+        let Some(text) = self.stub(key).map(read_cold).transpose()? else { return Ok(self.copy(key)) };
+        Ok(Some(DetachedValue {
+            value: Value::Str(text.into()),
+            raw: true,
+            expire_at_ms: self.expire_at_ms(key).flatten(),
+        }))
+    }
+
+    #[inline]
+    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, StringError> {
+        let (entry, compressor) = self.read_string_entry(place)?;
+        Ok(match entry.stub() {
+            Some(stub) => compressor.keep(read_cold(stub)?),
+            None => warm_string(entry, compressor),
+        })
     }
 
     fn string_len_at(&mut self, place: EntryPlace) -> Result<usize, WrongType> {
@@ -74,18 +109,24 @@ impl KeyView<'_> {
 
     /// Counts a read of the string at `place`, and returns its entry.
     #[inline]
-    fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), WrongType> {
+    fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), StringError> {
         self.touch_at(place);
         let (db, now_ms, policy, home) = (self.db, self.now.steady_ms, self.policy, self.home);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
         if entry.kind() != Kind::String {
-            return Err(WrongType);
+            return Err(StringError::WrongType);
         }
         entry.share();
         // The owner of a borrowed key has counted the read.
-        if (space.compressor.is_on | entry.is_compressed()) && policy.touches && home == KeyLocation::Here {
+        if (space.compressor.is_on | space.tiering.is_on | entry.is_compressed())
+            && policy.touches
+            && home == KeyLocation::Here
+        {
             space.compressor.on_read(entry, now_ms);
+            if space.tiering.is_on {
+                space.tiering.mover.on_read(entry, db, &space.hasher);
+            }
         }
         Ok((entry, &mut space.compressor))
     }
@@ -93,6 +134,9 @@ impl KeyView<'_> {
     /// Stores a string, replacing any existing value.
     #[inline]
     pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+        if self.space.tiering.is_on {
+            self.space.tiering.spiller.note_string(value.text_len());
+        }
         if self.space.compressor.wants(value.text_len()) {
             self.set_compressible_string(key, value, expiry);
         } else {
@@ -120,19 +164,46 @@ impl KeyView<'_> {
     }
 
     /// Returns the string at `place` as writable bytes, zero-extended to at least `min_len`.
-    pub(super) fn string_bytes_mut_at(&mut self, key: &[u8], place: EntryPlace, min_len: usize) -> &mut [u8] {
+    pub(super) fn string_bytes_mut_at(
+        &mut self,
+        key: &[u8],
+        place: EntryPlace,
+        min_len: usize,
+    ) -> Result<&mut [u8], StringError> {
+        let cold = self.table().entry(place).stub().map(read_cold).transpose()?;
         let (db, place) = (self.db, self.table_for_write(key, place).1);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
+        if let Some(text) = cold {
+            entry.make_warm(&text);
+            space.tiering.warmed_bytes += text.len();
+        }
+        if space.tiering.is_on {
+            space.tiering.spiller.note_string(min_len.max(length_of(entry)));
+            entry.count_read();
+        }
         if space.compressor.is_on {
             space.compressor.on_modify(entry, min_len);
         }
-        entry.bytes_mut(min_len)
+        Ok(entry.bytes_mut(min_len))
     }
 }
 
+#[inline]
+fn warm_string<'a>(entry: &'a Entry, compressor: &'a mut Compressor) -> StrRef<'a> {
+    if entry.is_compressed() { compressor.read(entry, 0..length_of(entry)).0 } else { entry.string() }
+}
+
+#[cold]
+fn read_cold(stub: &Stub) -> Result<Vec<u8>, StringError> {
+    stub.count_hit();
+    stub.read().map_err(|_| StringError::Unreadable)
+}
+
 fn length_of(entry: &Entry) -> usize {
-    if entry.is_compressed() {
+    if let Some(stub) = entry.stub() {
+        return stub.len();
+    } else if entry.is_compressed() {
         return entry.compressed().plain_len();
     }
     match entry.string() {

@@ -59,7 +59,11 @@ fn take_output_to_linger_for(env: &Env, data: &mut Data, clients: &mut ClientTab
         if client.session.modes.in_block || client.disconnected || client.output.overflow.is_some() {
             return None;
         }
-        let out = data.reply_gate_mut().take_last_output(env, clients, client);
+        let mut out = data.reply_gate_mut().take_last_output(env, clients, client);
+        if let Some(cold) = client.output.cold.take() {
+            let later = std::mem::replace(&mut out, cold.into_unsent());
+            out.append(&later);
+        }
         let has_just_sent = client.traffic.sent_bytes > 0
             && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
         (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)

@@ -10,7 +10,7 @@ use super::{Disposition, handover};
 use crate::base::swarm::threshold;
 use crate::commands::Flags;
 use crate::config::{Config, OutputLimit};
-use crate::resp::{Out, Overflow};
+use crate::resp::{ColdOutput, Out, Overflow};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
@@ -101,7 +101,16 @@ impl Shard {
             self.clients.mark_for_flush(client);
             io.wake_within(Duration::from_millis(left_ms));
         } else if has_output && let Some(out) = self.take_output(io, client) {
-            self.begin_send(io, client, out);
+            if out.has_cold_strings() {
+                client.output.cold = Some(Box::new(ColdOutput::new(out)));
+            } else {
+                self.begin_send(io, client, out);
+            }
+        }
+        if client.output.cold.is_some()
+            && let Some(piece) = self.data.take_cold_piece(client)
+        {
+            self.begin_send(io, client, piece);
         }
         self.client_memory.postpone_or_resume(&self.env, &mut self.clients, connection, pending);
         self.client_memory.trim(connection);
@@ -148,7 +157,7 @@ impl Shard {
     #[inline]
     fn take_output(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Out> {
         if !self.gates.holds_replies && client.output.withheld.is_none() {
-            return (client.output.sending_bytes == 0).then(|| std::mem::take(&mut client.output.ready));
+            return client.output.can_send().then(|| std::mem::take(&mut client.output.ready));
         }
         let out = self.data.reply_gate_mut().take_output(&self.env, &mut self.clients, client);
         if client.disconnected {

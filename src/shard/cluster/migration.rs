@@ -202,7 +202,13 @@ impl Shard {
                     Ok(shard.read_part(io, wanted))
                 })
                 .await;
-                report(&core, Report::Read { task, part: part.flatten() });
+                let mut part = part.flatten();
+                if let Some(part) = &mut part
+                    && let Some(values) = crate::shard::data::tier::fetch(&core, part.stubs()).await
+                {
+                    part.add_cold_values(&values);
+                }
+                report(&core, Report::Read { task, part });
             }),
             MigrationOrder::Run { task, batch } => {
                 let id = self.env.id;

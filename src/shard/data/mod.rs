@@ -21,6 +21,7 @@ pub(super) mod repair_copy;
 pub(super) mod reply_gate;
 mod slots;
 pub(crate) mod snapshot;
+pub(super) mod tier;
 mod write_log;
 
 use std::ops::Range;
@@ -86,6 +87,7 @@ pub(super) struct Data {
     /// Whether the task that compresses cold values is running.
     is_compressing: bool,
     compaction: compaction::Compaction,
+    tier: Option<Box<tier::TierDriver>>,
 }
 
 impl Data {
@@ -116,6 +118,7 @@ impl Data {
             upkeep: Default::default(),
             is_compressing: false,
             compaction: compaction::Compaction::new(config),
+            tier: None,
         };
         data.configure_compression(config);
         data
@@ -146,6 +149,7 @@ impl Data {
         out: Writer<'_>,
         now: Now,
     ) -> (Outcome, bool) {
+        self.limit_warming();
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {

@@ -36,7 +36,7 @@ impl Data {
         match self.keyspace.copy_named_keys(names, &self.policy, env.now.steady_ms, max_bytes).zip(env.executor()) {
             Some((keys, (core, tasks))) => tasks.spawn(send(core, id, env.id, keys)),
             None => {
-                let error = "the keys of the repair are too large to be copied during a save".to_owned();
+                let error = "the keys of the repair are too large or cold to be copied during a save".to_owned();
                 send_to_control(io, ControlRequest::SnapshotFailed { id, error });
             }
         }

@@ -231,7 +231,7 @@ enum Turn {
     Again,
     /// After clients have had their share of the time.
     AfterRest,
-    /// After `rdb-key-save-delay`, or when a lent table may be back.
+    /// After `rdb-key-save-delay`, or when a lent table or a cold window may be back.
     After(Duration),
     Wait(Receiver<()>),
     Over,
@@ -249,7 +249,11 @@ async fn send(core: Rc<Core<Shard>>, id: u64, mut sprints: Option<Sprints>) {
                 pace.note_commands(began_cpu.saturating_sub(ended_cpu));
                 own_since = began_cpu;
             }
-            let turn = shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id);
+            let mut turn = shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id);
+            shard.data.fetch_for_snapshot();
+            if matches!(turn, Turn::Again | Turn::AfterRest) && shard.data.keyspace.snapshot_awaits_tier() {
+                turn = Turn::After(MAX_SLEEP / 4);
+            }
             (turn, shard.metrics.stats.counters.commands_processed)
         });
         (ended_at, ended_cpu) = (Instant::now(), cpu_time());
@@ -472,14 +476,17 @@ impl Data {
 
     #[cold]
     fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo) {
-        let Some(sending) = &self.snapshots.sending else { return };
-        let id = sending.id;
         warn!(
             "A snapshot was abandoned: the old values that it has yet to send fill half of the headroom. Replicas \
              will request a new one. Lower maxmemory, or give the node more memory."
         );
+        self.fail_snapshot(env, counters, io, "writes are too far ahead of it");
+    }
+
+    pub(super) fn fail_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo, error: &str) {
+        let Some(id) = self.snapshots.sending.as_ref().map(|sending| sending.id) else { return };
         self.abort_snapshot(env, counters, id);
-        send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
+        send_to_control(io, ControlRequest::SnapshotFailed { id, error: error.to_owned() });
     }
 }
 

@@ -61,7 +61,10 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn time_write_waits(&mut self) {
         let reason = self.gates.writers_wait.filter(|_| self.clients.has_throttled() || self.batches.has_held_back());
-        let reason = reason.or(self.data.has_writes_without_room().then_some(WaitReason::Eviction));
+        let reason = reason.or(self
+            .data
+            .has_writes_without_room()
+            .then(|| if self.data.tier_makes_room(&self.env) { WaitReason::Tier } else { WaitReason::Eviction }));
         if reason.is_none() && self.write_wait.is_none() {
             return;
         }

@@ -66,6 +66,12 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
             swarm::shorten_memory(int(args.get(2))? as usize, int(args.get(3))? as usize);
             call.ok()
         }
+        (b"tier-faults", 5) => {
+            let tier = crate::tier::get().ok_or(Error::text("ERR This node has no tier"))?;
+            let number = |at| int(args.get(at)).map(i64::unsigned_abs);
+            tier.faults.set(number(2)?, number(3)?, number(4)?);
+            call.ok()
+        }
         (b"error", 3) => Err(Error::with(args.get(2))),
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(args.get(2)));
@@ -115,6 +121,8 @@ const HELP: &[&str] = &[
     "    Stop every core for so long; decimals allowed.",
     "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
     "    Keep slot migrations from their last steps, on the source or on the target.",
+    "TIER-FAULTS <microseconds> <n> <m>",
+    "    Delay the tier's I/O, spoil one in n first reads, and fail one in m writes; 0 for none.",
     "HELP",
     "    Print this help.",
 ];

@@ -23,6 +23,10 @@ const WRITES: &str = "SET K V|MSET K V other 1|APPEND K V|RPUSH K V|SETRANGE K N
 
 pub(super) fn run(nodes: &Nodes, rng: &mut Rng) {
     let Some(policy) = nodes.plan.eviction.filter(|policy| *policy != "noeviction") else { return };
+    if nodes.plan.has_tier {
+        // The cold keys would take no memory, so the limit of this round would leave none for the hot keys.
+        return;
+    }
     nodes.note("the round of hot keys begins".to_owned());
     // A group may change its primary on a busy machine. The copies must then still be equal.
     _ = churn(nodes, policy, rng);

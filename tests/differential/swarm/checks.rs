@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::nodes::{DATABASES, Node, Nodes, PATIENCE, common_directives};
@@ -153,6 +154,15 @@ pub(super) fn assert_flush_frees_the_data(nodes: &Nodes, empty_bytes: i64) {
     eventually(|| {
         nodes.wait_for_primary();
         nodes.primary().cmd("FLUSHALL");
+        if nodes.plan.has_tier && nodes.has_hooks.load(Ordering::SeqCst) {
+            let info = nodes.primary().info();
+            at_most("tier_values", info.number("tier_values"), 0)?;
+            at_most(
+                "the extents in use",
+                info.number("tier_used_bytes") / nodes.plan.extent_bytes(),
+                shards_of_primary(nodes),
+            )?;
+        }
         let kept = data_bytes(nodes) - empty_bytes - nodes.primary().info().number("mem_replication_backlog");
         at_most("the memory after FLUSHALL", kept, BOOKKEEPING_BYTES * (shards_of_primary(nodes) + 1))
     });

@@ -43,7 +43,10 @@ pub(super) fn assert_all_reached(reached: &BTreeMap<String, usize>) {
 
 #[test]
 fn every_threshold_is_lowered() {
-    assert_eq!(arguments_of("threshold"), plan::THRESHOLDS.iter().map(|(name, _)| name.to_string()).collect());
+    assert_eq!(
+        arguments_of("threshold"),
+        plan::THRESHOLDS.iter().chain(plan::TIER_THRESHOLDS).map(|(name, _)| name.to_string()).collect()
+    );
 }
 
 #[test]

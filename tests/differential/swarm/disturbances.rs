@@ -29,6 +29,8 @@ pub(super) enum Disturbance {
     RestartReplica,
     RestartPrimary,
     Failover,
+    /// Makes the SSD tier slow, and lets its first reads and its writes fail.
+    TierFaults,
 }
 
 use Disturbance::*;
@@ -76,6 +78,10 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
     let (node, replica, topology) = (&nodes.all[index], &nodes.all[nodes.replica_index()], plan.topology);
     match disturbance {
         Save => _ = node.cmd(one_of(rng, "BGSAVE|BGSAVE|BGSAVE SCHEDULE|BGSAVE CANCEL|SAVE")),
+        TierFaults => {
+            let (delay_us, reads, writes) = (rng.pick(&[0, 0, 500]), rng.pick(&[0, 1, 5]), rng.pick(&[0, 0, 20]));
+            node.ok(&format!("DEBUG TIER-FAULTS {delay_us} {reads} {writes}"));
+        }
         Rewrite => _ = node.cmd("BGREWRITEAOF"),
         Pause => _ = node.cmd(&format!("CLIENT PAUSE {} {}", size_up_to(rng, 40), one_of(rng, "WRITE|ALL"))),
         Freeze => {
@@ -181,6 +187,9 @@ pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
 pub(super) fn end_shortage(nodes: &Nodes) {
     for node in &nodes.all {
         node.hurry_snapshots();
+        if nodes.plan.has_tier {
+            node.ok("DEBUG TIER-FAULTS 0 0 0");
+        }
         if nodes.has_hooks.load(SeqCst) {
             node.ok("DEBUG SHORT-MEMORY 0 0");
         }

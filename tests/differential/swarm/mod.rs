@@ -17,7 +17,7 @@
 //!
 //! By default, the seeds from 1 on run for a minute. `BASALT_SWARM_SECONDS` runs new seeds for that long, and
 //! `BASALT_TEST_SEED` alone repeats one. A seed fixes all choices but not the timing, so a rare fault may need several
-//! repeats.
+//! repeats. `BASALT_SWARM_TIER=1` gives every seed an SSD tier.
 
 mod cache;
 mod checks;

@@ -79,6 +79,19 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("UNDEFERRED_REPLY_BYTES", 16),
 ];
 
+/// The constants of the SSD tier. A plan with a tier always lowers the first two, so that small data is spilled.
+pub(super) const TIER_THRESHOLDS: &[(&str, usize)] = &[
+    ("MAX_WARM_BYTES", 0),
+    ("EXTENT_BYTES", 8192),
+    ("MIN_COLD_BYTES", 45),
+    ("COLD_PIECE_BYTES", 100),
+    ("COLD_WINDOW_BYTES", 20_000),
+    ("MAX_EXTENTS", 10),
+    ("MAX_FETCHING_BYTES", 1000),
+    ("MAX_MOVED_BYTES", 5000),
+    ("MAX_UNWRITTEN_EXTENTS", 1),
+];
+
 /// Directives that change no reply, with their values. CONFIG SET changes them during a run too.
 pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("activedefrag", "no|yes"),
@@ -132,6 +145,7 @@ pub(super) struct Plan {
     pub shards: Vec<usize>,
     pub balance: &'static str,
     pub has_tls: bool,
+    pub has_tier: bool,
     pub has_tracking: bool,
     pub saves: bool,
     /// The `appendfsync` policy, if there is an append-only file.
@@ -184,6 +198,7 @@ impl Plan {
             noisy: rng.below(4),
             messengers: rng.pick(&[0, 0, 1, 2]),
             rereaders: if eviction.is_some() { 0 } else { rng.pick(&[0, 2, 8, 8]) },
+            has_tier: false,
         };
         if rng.chance(2) {
             // A slow link: commands run while earlier replies are still being sent.
@@ -207,7 +222,19 @@ impl Plan {
             plan.thresholds.push_str("RECEIVE_BYTES=4000 MIN_LOT_BYTES=1 MIN_UNREAD_BYTES=1 DEALING_PAUSE_BYTES=0 ");
             plan.thresholds.push_str("PACKING_LAG_BYTES=0 MIN_PACKED_BYTES=30 ");
         }
+        if rng.chance(3) || std::env::var_os("BASALT_SWARM_TIER").is_some() {
+            plan.has_tier = true;
+            plan.disturbances.push(Disturbance::TierFaults);
+            let (always, others) = TIER_THRESHOLDS.split_at(2);
+            for (name, least) in [always, &half_of(rng, others)].concat() {
+                plan.thresholds += &format!("{name}={} ", least * size_up_to(rng, 16));
+            }
+        }
         plan
+    }
+
+    pub(super) fn extent_bytes(&self) -> i64 {
+        self.thresholds.split(' ').find_map(|it| it.strip_prefix("EXTENT_BYTES=")?.parse().ok()).expect("a tier")
     }
 
     pub(super) fn has_files(&self) -> bool {

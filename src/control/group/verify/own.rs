@@ -90,6 +90,10 @@ impl ControlExecutor {
         }
     }
 
+    pub(in crate::control) fn is_digesting(&mut self, id: u64) -> bool {
+        self.turn().is_some_and(|turn| turn.snapshot == id)
+    }
+
     /// Makes room for a snapshot, if a digest holds the turn.
     pub(in crate::control) fn interrupt_digest(&mut self, io: &mut ShardIo) {
         self.end_digest(io, Progress::Interrupted);

@@ -127,7 +127,7 @@ impl Round {
 fn reason(progress: Option<Progress>) -> &'static str {
     match progress {
         Some(Progress::Busy) => "it was writing a snapshot until the timeout",
-        Some(Progress::Interrupted) => "a save, a full sync or a shutdown has interrupted it",
+        Some(Progress::Interrupted) => "a disk fault, a save, a full sync or a shutdown has interrupted it",
         None | Some(Progress::Ready | Progress::Done { .. }) => "it has not answered within the timeout",
     }
 }

@@ -203,7 +203,18 @@ impl ControlExecutor {
     }
 
     pub(super) fn must_hold_stream(&self) -> bool {
-        self.replica.is_stream_paused() || self.files.is_disk_lagging()
+        self.replica.is_stream_paused() || self.files.is_disk_lagging() || self.replica.awaits_tier
+    }
+
+    /// Holds the stream of a primary or a file while the SSD tier is behind.
+    pub(in crate::control) fn follow_tier(&mut self, io: &mut ShardIo) {
+        let is_behind = (self.replica.is_streaming() || self.files.is_restoring()) && crate::tier::is_behind();
+        let was_behind = std::mem::replace(&mut self.replica.awaits_tier, is_behind);
+        if is_behind {
+            io.wake_within(crate::shard::TIER_POLL);
+        } else if was_behind {
+            self.on_applied(io);
+        }
     }
 
     /// Sends the complete commands in the primary's stream to the shards.

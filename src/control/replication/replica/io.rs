@@ -91,6 +91,8 @@ pub(crate) struct ReplicaSide {
     pub(super) looks_for_sentinels: bool,
     /// Whether commands from the primary are buffered because the shards cannot take them yet.
     pub(super) has_pending_units: bool,
+    /// Whether the stream waits until the SSD tier has made room.
+    pub(super) awaits_tier: bool,
     /// The number of `hold_stream` calls without a matching `release_stream`. The stream is paused while it is
     /// non-zero.
     pub(super) holds: usize,
@@ -135,6 +137,7 @@ impl ReplicaSide {
             obstacle: None,
             looks_for_sentinels: false,
             has_pending_units: false,
+            awaits_tier: false,
             holds: 0,
             when_drained: Vec::new(),
             when_closed: None,

@@ -26,7 +26,7 @@ pub(super) struct Cursor {
 
 pub(super) fn kind_of(value: ValueRef<'_>) -> Kind {
     match value {
-        ValueRef::Str(_) | ValueRef::Compressed(_) => Kind::String,
+        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => Kind::String,
         ValueRef::Packed(kind, _) => kind,
         ValueRef::Object(object) => object.kind(),
     }
@@ -40,6 +40,7 @@ impl Cursor {
             ValueRef::Str(StrRef::Inline(bytes)) => to.add(string(key, bytes)),
             ValueRef::Str(StrRef::Shared(bytes)) => to.add(string(key, bytes)),
             ValueRef::Compressed(text) => to.add(text.with_plain(|bytes| string(key, bytes))),
+            ValueRef::Cold(stub) => to.add(string(key, &stub.read_or_stop())),
             ValueRef::Packed(kind, bytes) => self.add_packed(to, key, kind, bytes),
             ValueRef::Object(object) => return self.add_elements(to, key, object),
         }

@@ -87,7 +87,7 @@ enum Stop {
     WithinLimit,
     /// It has evicted as many keys as one step may.
     StepDone,
-    /// Other shards have colder keys, or it is their turn.
+    /// Other shards have colder keys, it is their turn, or the tier makes room.
     OthersFirst,
     /// It has no key that it can evict now.
     NoVictim,
@@ -165,6 +165,11 @@ impl Data {
 
     pub(in crate::shard) fn bytes_of_node(&mut self, env: &Env) -> usize {
         self.eviction.budget.data_bytes(env)
+    }
+
+    /// Returns the size of the node's data, and the size that `maxmemory` allows.
+    pub(super) fn bytes_and_limit(&mut self, env: &Env) -> (usize, usize) {
+        (self.bytes_of_node(env), if env.config.maxmemory == 0 { usize::MAX } else { self.eviction.budget.target })
     }
 
     #[inline]
@@ -285,6 +290,11 @@ impl Evictor<'_> {
         self.data.policy.kind != PolicyKind::NoEviction && !self.env.is_in_import_mode()
     }
 
+    /// Returns whether this node may evict a key for another reason than memory.
+    pub(super) fn may_evict_now(&self) -> bool {
+        self.env.role == Role::Primary && self.may_evict() && !self.pauses.is_data_frozen(self.transactions)
+    }
+
     /// Evicts before a write. Returns whether the data is, or soon will be, within the limit. `granted` is what the
     /// shard's previous write has stored beyond its request.
     #[inline]
@@ -372,7 +382,7 @@ impl Evictor<'_> {
         let before = memory::thread_data_bytes();
         if self.data.upkeep.has_flushed_keys() {
             self.data.upkeep.free_some(GARBAGE_KEYS_PER_LOOK, self.counters);
-        } else if self.data.snapshot_holds_writers() {
+        } else if self.data.snapshot_holds_writers() || self.data.keyspace.snapshot_awaits_tier() {
             return Err(self.stop_without_victim());
         } else {
             self.data.keyspace.snapshot_some(1);
@@ -383,6 +393,9 @@ impl Evictor<'_> {
     /// Evicts a key, and returns its bytes.
     #[inline]
     fn evict_one(&mut self, is_emergency: bool) -> Result<usize, Stop> {
+        if self.data.tier_makes_room(self.env) {
+            return Err(Stop::OthersFirst);
+        }
         // Each victim may add to the snapshot's queue.
         if !self.may_evict() || self.pauses.is_data_frozen(self.transactions) || self.data.snapshot_holds_writers() {
             return Err(self.stop_without_victim());
@@ -485,7 +498,7 @@ impl Evictor<'_> {
 /// Returns whether a key may be evicted. A locked key may not, because a MULTI block that wrote it is not logged yet.
 /// A request that waits for the whole shard does not count, for it may wait for a block that waits for eviction.
 #[inline]
-fn is_evictable(transactions: &Transactions, importing: &Importing, hash: KeyHash) -> bool {
+pub(super) fn is_evictable(transactions: &Transactions, importing: &Importing, hash: KeyHash) -> bool {
     transactions.lock_table().is_unclaimed(lock_key(hash)) && !importing.contains(hash.slot)
 }
 
@@ -522,8 +535,14 @@ pub(crate) fn enforces_maxmemory(env: &Env) -> bool {
         }
 }
 
+fn has_spillers() -> bool {
+    crate::tier::get().is_some_and(|tier| tier.has_spillers())
+}
+
 fn any_shard_can_shrink(env: &Env) -> bool {
-    own_report(env).can_shrink() || (0..env.shards()).any(|shard| env.shared.of(shard).eviction.can_shrink())
+    own_report(env).can_shrink()
+        || has_spillers()
+        || (0..env.shards()).any(|shard| env.shared.of(shard).eviction.can_shrink())
 }
 
 impl Shard {

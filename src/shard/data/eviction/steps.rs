@@ -101,7 +101,7 @@ impl Evictor<'_> {
     fn ask_other_shards(&mut self, io: &mut ShardIo, excess: usize) {
         let (env, eviction) = (self.env, &mut self.data.eviction);
         eviction.has_sampled = false;
-        if env.shards() == 1 {
+        if env.shards() == 1 || super::has_spillers() {
             return;
         }
         let share = excess as f64 / (eviction.budget.target + excess).max(1) as f64;

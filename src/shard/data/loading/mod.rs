@@ -114,7 +114,7 @@ impl From<rdb::Error> for LoadError {
 pub(crate) struct Load {
     /// Identifies this load.
     id: u64,
-    incoming: Incoming,
+    pub(super) incoming: Incoming,
     /// The parcels that wait for their tick. The control executor limits their size.
     waiting: VecDeque<Parcel>,
     joiner: Joiner,
@@ -156,8 +156,15 @@ impl Data {
             && let Some((core, tasks)) = env.executor()
         {
             tasks.spawn(async move {
-                while core.with(|shard, io| shard.data.load_next_parcel(&shard.env, &mut shard.scripts, io, id)) {
-                    core.tasks.turn().await;
+                loop {
+                    if crate::tier::is_behind() {
+                        core.tasks.sleep(super::tier::TIER_POLL).await;
+                    } else if core.with(|shard, io| shard.data.load_next_parcel(&shard.env, &mut shard.scripts, io, id))
+                    {
+                        core.tasks.turn().await;
+                    } else {
+                        break;
+                    }
                 }
             });
         }
@@ -168,6 +175,7 @@ impl Data {
         let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return false };
         let Some(parcel) = load.waiting.pop_front() else { return false };
         let has_more = !load.waiting.is_empty();
+        self.keyspace.tiering.spiller.note_stored(parcel.len());
         self.load_and_report(env, scripts, io, id, &parcel);
         has_more
     }

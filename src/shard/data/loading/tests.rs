@@ -53,7 +53,7 @@ fn digest(space: &Keyspace) -> Vec<Key> {
                 ValueRef::Str(StrRef::Int(number)) => number.to_string().into_bytes(),
                 ValueRef::Str(StrRef::Inline(text)) => text.to_vec(),
                 ValueRef::Str(StrRef::Shared(text)) => text.to_vec(),
-                ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
+                ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
                     unreachable!("only strings are loaded")
                 }
             };

@@ -90,7 +90,7 @@ impl ReplyGate {
     /// Takes the output that may be sent to a client now. The log batch must be closed. Marks the client as
     /// disconnected if its output would wait for a quorum.
     pub(crate) fn take_output(&mut self, env: &Env, clients: &mut ClientTable, client: &mut Client) -> Option<Out> {
-        let can_send = client.output.sending_bytes == 0;
+        let can_send = client.output.can_send();
         if let Some(mut release) = take_release(env, client) {
             if can_send && client.output.withheld.is_none() && env.reaches(&mut release) {
                 return Some(take(&mut client.output.ready));

@@ -1,0 +1,127 @@
+//! A snapshot's cold strings. Copies of their entries wait here, and are fetched and written in *windows*.
+
+use std::collections::VecDeque;
+
+use super::{Snapshot, slots};
+use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit::Transit;
+use crate::keyspace::entry::Entry;
+use crate::keyspace::{Keyspace, StrRef, ValueRef};
+use crate::tier::{Stub, Unreadable, Values};
+
+/// The values of a window. The walk pauses while this much waits to be fetched.
+const COLD_WINDOW_BYTES: usize = 1 << 20;
+/// The windows that are being fetched or written.
+const MAX_WINDOWS: usize = 3;
+
+#[derive(Debug)]
+struct ColdKey {
+    db: u32,
+    entry: Entry,
+    _transit: Transit,
+}
+
+impl ColdKey {
+    fn bytes(&self) -> usize {
+        self.entry.heap_bytes() + size_of::<ColdKey>()
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct ColdWindow {
+    /// Identifies the snapshot.
+    epoch: u64,
+    keys: Vec<ColdKey>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ColdKeys {
+    waiting: VecDeque<ColdKey>,
+    waiting_bytes: usize,
+    fetching: usize,
+    fetched: VecDeque<(ColdWindow, Values)>,
+    /// Whether the walk cannot continue until a window is taken or returned.
+    blocks_walk: bool,
+}
+
+impl ColdKeys {
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting_bytes >= threshold!(COLD_WINDOW_BYTES)
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        !self.waiting.is_empty() || self.fetching > 0 || !self.fetched.is_empty()
+    }
+
+    pub(super) fn join(&mut self, branch: ColdKeys) {
+        self.waiting.extend(branch.waiting);
+        self.waiting_bytes += branch.waiting_bytes;
+    }
+}
+
+impl Snapshot {
+    #[cold]
+    pub(super) fn defer_cold_string(&mut self, db: u32, entry: &Entry, stub: &Stub) {
+        rare_path!("a snapshot fetches a cold string");
+        let key = ColdKey { db, entry: entry.with_stub(stub.clone()), _transit: Transit::of(entry.heap_bytes()) };
+        self.queued_bytes += key.bytes();
+        self.cold.waiting_bytes += stub.len();
+        self.cold.waiting.push_back(key);
+    }
+
+    /// Writes one fetched string, and returns its length. Without one, the walk must wait.
+    pub(super) fn write_cold_string(&mut self) -> Option<usize> {
+        self.cold.blocks_walk = self.cold.fetched.is_empty();
+        let (mut window, values) = self.cold.fetched.pop_front()?;
+        let key = window.keys.pop()?;
+        let Ok(text) = values.get(window.keys.len()) else { unreachable!("an unreadable window is refused") };
+        let (len, value, entry) = (text.len(), ValueRef::Str(StrRef::Inline(text)), &key.entry);
+        self.queued_bytes -= key.bytes();
+        if let Some(digester) = &mut self.digester {
+            digester.add_key(key.db, entry.key(), value, entry.expire_at_ms());
+        } else {
+            let (chunk, slot) = (self.take_open_chunk(key.db), slots::cluster_slot_of(entry.key()));
+            let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
+            self.store_open_chunk(chunk);
+        }
+        if !window.keys.is_empty() {
+            self.cold.fetched.push_front((window, values));
+        }
+        Some(len)
+    }
+}
+
+impl Keyspace {
+    pub(crate) fn snapshot_awaits_tier(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.cold.blocks_walk)
+    }
+
+    /// Takes the next window to fetch for [`Keyspace::return_cold_window`].
+    pub(crate) fn take_cold_window(&mut self) -> Option<(ColdWindow, Vec<Stub>)> {
+        let cold = &mut self.snapshot.as_mut()?.cold;
+        let is_due = cold.is_full() || cold.blocks_walk && !cold.waiting.is_empty();
+        if !is_due || cold.fetching + cold.fetched.len() >= MAX_WINDOWS {
+            return None;
+        }
+        let (mut keys, mut stubs) = (Vec::new(), Vec::new());
+        let rest_bytes = cold.waiting_bytes.saturating_sub(threshold!(COLD_WINDOW_BYTES));
+        while cold.waiting_bytes > rest_bytes
+            && let Some(key) = cold.waiting.pop_front()
+        {
+            stubs.extend(key.entry.stub().inspect(|stub| cold.waiting_bytes -= stub.len()).cloned());
+            keys.push(key);
+        }
+        (cold.fetching, cold.blocks_walk) = (cold.fetching + 1, false);
+        Some((ColdWindow { epoch: self.epoch, keys }, stubs))
+    }
+
+    /// Gives a window its values, unless its snapshot has ended. After an error, the snapshot cannot be completed.
+    pub(crate) fn return_cold_window(&mut self, window: ColdWindow, values: Values) -> Result<(), Unreadable> {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|_| window.epoch == self.epoch) else { return Ok(()) };
+        values.iter().try_for_each(|(_, value)| value.map(drop))?;
+        let cold = &mut snapshot.cold;
+        (cold.fetching, cold.blocks_walk) = (cold.fetching - 1, false);
+        cold.fetched.push_back((window, values));
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Spills strings by the CLOCK algorithm: a hand circles over all keys, and takes those not read since its last *lap*.
+//!
+//! Neighbours in a table thus become neighbours in the file, so a snapshot reads long runs of records.
+
+use super::{Hand, MAX_VISITS_PER_STEP, Tiering};
+use crate::base::swarm::rare_path;
+use crate::keyspace::entry::Entry;
+use crate::keyspace::{Incoming, Keyspace};
+use crate::tier::{self, Tier};
+
+/// The bytes that one step spills, which takes about 0.1 ms.
+const MAX_BYTES_PER_STEP: usize = 256 << 10;
+/// A lap is *poor* if it finds fewer spillable bytes per key. Eviction then makes room instead.
+const MIN_BYTES_PER_VISIT: usize = 8;
+/// The pause after a poor lap, which keeps futile searches near 2 % of the time.
+const MIN_REST_MS: u64 = 100;
+const VISITS_PER_REST_MS: usize = 1000;
+
+#[derive(Debug, Default)]
+struct Lap {
+    hand: Hand,
+    visits: usize,
+    spilled_bytes: usize,
+    spared_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Spiller {
+    lap: Lap,
+    /// Whether the last lap spared nearly all strings, so that this one spares none.
+    takes_all: bool,
+    /// The spillable bytes that were stored since the last lap began.
+    stored_bytes: usize,
+    /// After a poor lap: the stored bytes that promise a better one, and the time of the next lap without them.
+    awaited_bytes: usize,
+    rest_until_ms: u64,
+}
+
+impl Spiller {
+    pub(crate) fn note_stored(&mut self, bytes: usize) {
+        self.stored_bytes += bytes;
+    }
+
+    pub(in crate::keyspace) fn note_string(&mut self, len: usize) {
+        self.note_stored(if tier::accepts_length(len) { len } else { 0 });
+    }
+
+    /// Returns whether there are probably strings to spill.
+    pub(crate) fn has_candidates(&self) -> bool {
+        self.stored_bytes >= self.awaited_bytes
+    }
+
+    /// Forgets a poor lap.
+    pub(in crate::keyspace) fn expect_candidates(&mut self) {
+        self.awaited_bytes = 0;
+    }
+
+    pub(crate) fn has_work(&self, now_ms: u64) -> bool {
+        self.has_candidates() || now_ms >= self.rest_until_ms
+    }
+
+    fn end_lap(&mut self, now_ms: u64) {
+        let Lap { visits, spilled_bytes, spared_bytes, .. } = std::mem::take(&mut self.lap);
+        let enough_bytes = visits * MIN_BYTES_PER_VISIT;
+        let is_poor = spilled_bytes + spared_bytes < enough_bytes;
+        self.takes_all = !is_poor && spilled_bytes < enough_bytes;
+        self.awaited_bytes = if is_poor { enough_bytes } else { 0 };
+        self.rest_until_ms = now_ms + MIN_REST_MS + (visits / VISITS_PER_REST_MS) as u64;
+    }
+}
+
+impl Keyspace {
+    /// Runs one step of spilling, over this keyspace and a dataset that is being loaded. Returns the bytes spilled.
+    pub(crate) fn spill_some(&mut self, tier: &Tier, incoming: Option<&mut Incoming>, now_ms: u64) -> usize {
+        let Tiering { spiller, packer, .. } = &mut self.tiering;
+        if spiller.lap.visits == 0 {
+            if spiller.has_candidates() {
+                spiller.expect_candidates();
+            }
+            spiller.stored_bytes = 0;
+        }
+        let loading = incoming.map(Incoming::tables_mut).unwrap_or_default();
+        let (max_visits, mut bytes) = (spiller.lap.visits + MAX_VISITS_PER_STEP, 0);
+        while spiller.lap.visits < max_visits {
+            let lap = &mut spiller.lap;
+            let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
+                spiller.end_lap(now_ms);
+                break;
+            };
+            let mut spared_bytes = 0;
+            for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
+                let Some(len) = entry.spillable_len() else { continue };
+                if entry.was_read() && !spiller.takes_all {
+                    spared_bytes += len;
+                } else if bytes < MAX_BYTES_PER_STEP && tier.extents.has_room() && entry.spill(packer) {
+                    rare_path!("a string is spilled");
+                    (bytes, lap.spilled_bytes) = (bytes + len, lap.spilled_bytes + len);
+                } else {
+                    // The next step starts the segment again, because its entries may have moved.
+                    return bytes;
+                }
+            }
+            segment.iter_mut().filter(|entry| !entry.is_lent()).for_each(Entry::forget_reads);
+            lap.spared_bytes += spared_bytes;
+            (lap.hand, lap.visits) = (next, lap.visits + segment.len() + 1);
+        }
+        bytes
+    }
+}

@@ -1,0 +1,107 @@
+//! The tier's file: its creation, its lock, and blocking direct I/O.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::base::sys;
+use crate::base::transit::Transit;
+
+const FILE_NAME: &str = "basalt.tier";
+const OWNER_ONLY: u32 = 0o600;
+/// The alignments that disks demand of direct I/O.
+const SECTOR_BYTES: usize = 512;
+pub(super) const PAGE_BYTES: usize = 4096;
+/// A killed predecessor keeps the lock until its I/O has ended.
+const LOCK_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) struct TierFile {
+    file: File,
+    path: PathBuf,
+    block_bytes: u64,
+}
+
+impl TierFile {
+    pub(super) fn create(dir: &Path, size_bytes: u64) -> Result<TierFile, String> {
+        let failure = |error: io::Error| {
+            let reason = match error.kind() {
+                ErrorKind::NotFound => "the folder does not exist. Create it".to_owned(),
+                ErrorKind::WouldBlock => "another node uses it. Give each node its own folder".to_owned(),
+                ErrorKind::StorageFull => format!("the disk lacks room for {size_bytes} bytes. Lower 'tier-size'"),
+                ErrorKind::InvalidInput | ErrorKind::Unsupported => {
+                    "its file system lacks direct I/O or preallocation. Use ext4 or XFS".to_owned()
+                }
+                _ => error.to_string(),
+            };
+            format!("'tier-dir' {} cannot be used: {reason}.", dir.display())
+        };
+        let mut file = dir.canonicalize().and_then(|dir| TierFile::lock(dir.join(FILE_NAME))).map_err(failure)?;
+        file.prepare(size_bytes).inspect_err(|_| file.remove()).map_err(failure)?;
+        Ok(file)
+    }
+
+    fn lock(path: PathBuf) -> io::Result<TierFile> {
+        let (mut options, began) = (OpenOptions::new(), Instant::now());
+        options.read(true).write(true).create(true).mode(OWNER_ONLY).custom_flags(libc::O_DIRECT | libc::O_NOFOLLOW);
+        loop {
+            let file = options.open(&path)?;
+            match sys::try_lock(&file) {
+                Err(_) if began.elapsed() < LOCK_WAIT => std::thread::sleep(LOCK_WAIT / 100),
+                locked => return locked.map(|()| TierFile { file, path, block_bytes: SECTOR_BYTES as u64 }),
+            }
+        }
+    }
+
+    fn prepare(&mut self, size_bytes: u64) -> io::Result<()> {
+        self.file.set_permissions(Permissions::from_mode(OWNER_ONLY))?;
+        // An earlier process's records would pass their checksums.
+        self.file.set_len(0)?;
+        // A failing allocation would fill the disk for a moment.
+        if sys::free_disk_bytes(&self.file).is_some_and(|free| free < size_bytes) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        sys::preallocate(&self.file, size_bytes)?;
+        self.write(0, SECTOR_BYTES, |_| ()).or_else(|_| {
+            self.block_bytes = PAGE_BYTES as u64;
+            self.write(0, PAGE_BYTES, |_| ())
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Removes the file's name. After a failure, the next start reuses the file.
+    pub(crate) fn remove(&self) {
+        _ = fs::remove_file(&self.path);
+    }
+
+    /// Returns the position and length of the whole blocks around `range`, and the place of `range` in them.
+    pub(crate) fn blocks_around(&self, range: &Range<u64>) -> (u64, usize, Range<usize>) {
+        let start = range.start - range.start % self.block_bytes;
+        let within = |position: u64| (position - start) as usize;
+        (start, within(range.end.next_multiple_of(self.block_bytes)), within(range.start)..within(range.end))
+    }
+
+    pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
+        let (position, len, wanted) = self.blocks_around(range);
+        with_aligned_buffer(len, |blocks| self.file.read_exact_at(blocks, position).map(|()| blocks[wanted].to_vec()))
+    }
+
+    /// Writes `len` bytes of whole blocks, which `fill` provides.
+    pub(crate) fn write(&self, position: u64, len: usize, fill: impl FnOnce(&mut [u8])) -> io::Result<()> {
+        with_aligned_buffer(len, |blocks| {
+            fill(blocks);
+            self.file.write_all_at(blocks, position)
+        })
+    }
+}
+
+fn with_aligned_buffer<R>(len: usize, work: impl FnOnce(&mut [u8]) -> R) -> R {
+    let (mut buffer, _transit) = (vec![0; len + PAGE_BYTES], Transit::of(len + PAGE_BYTES));
+    let start = buffer.as_ptr().align_offset(PAGE_BYTES);
+    work(&mut buffer[start..][..len])
+}

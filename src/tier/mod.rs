@@ -1,0 +1,105 @@
+//! The SSD tier's storage: one scratch file for the node's cold strings, without syncs or recovery.
+//!
+//! The file consists of *extents*, each written once as a whole. A [`Packer`] appends a value to an extent as a
+//! *record*, and returns its [`Stub`]. A [`Reader`] fetches records in the background. Both queue [`Job`]s, which
+//! `runtime/storage.rs` runs.
+//!
+//! Invariants
+//! - An extent is reused only after its last stub has been dropped, so a stub always names the same bytes.
+//! - An extent keeps its buffer, and serves reads from it, until a write has succeeded.
+//! - A record's checksum covers its position and its extent's serial number. Bytes that fail it are never returned.
+//!
+//! Knows nothing about keys, shards or which values are cold.
+
+mod extents;
+mod faults;
+mod file;
+mod jobs;
+mod reader;
+mod record;
+mod stats;
+
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use extents::Extents;
+use faults::Faults;
+use file::TierFile;
+pub(crate) use jobs::Job;
+use jobs::Queue;
+pub(crate) use reader::{Reader, Values};
+pub(crate) use record::{Packer, Stub, UNREADABLE, Unreadable, accepts_length};
+use stats::Stats;
+
+use crate::base::memory;
+
+const MIN_SIZE_BYTES: u64 = 16 << 20;
+
+static TIER: OnceLock<Tier> = OnceLock::new();
+
+pub(crate) struct Tier {
+    pub file: TierFile,
+    pub extents: Extents,
+    pub queue: Queue,
+    pub faults: Faults,
+    stats: Stats,
+    /// The number of shards that expect to free memory by spilling.
+    spillers: AtomicUsize,
+    /// The most data that the node keeps in memory.
+    limit_bytes: AtomicUsize,
+}
+
+/// Creates the process's tier. The error is meant for the operator.
+pub(crate) fn open(dir: &Path, size_bytes: u64) -> Result<&'static Tier, String> {
+    if size_bytes < MIN_SIZE_BYTES {
+        return Err(format!("'tier-dir' needs a 'tier-size' of at least {}mb.", MIN_SIZE_BYTES >> 20));
+    }
+    let file = TierFile::create(dir, size_bytes)?;
+    Ok(TIER.get_or_init(|| Tier {
+        file,
+        extents: Extents::new(size_bytes),
+        queue: Queue::new(),
+        faults: Faults::default(),
+        stats: Stats::default(),
+        spillers: AtomicUsize::new(0),
+        limit_bytes: AtomicUsize::new(usize::MAX),
+    }))
+}
+
+#[inline]
+pub(crate) fn get() -> Option<&'static Tier> {
+    TIER.get()
+}
+
+fn opened() -> &'static Tier {
+    get().expect("stubs and jobs exist only with a tier")
+}
+
+/// Returns whether a load or a primary's stream must wait for spilling.
+#[inline]
+pub(crate) fn is_behind() -> bool {
+    get().is_some_and(|tier| tier.has_spillers() && tier.is_above_limit())
+}
+
+impl Tier {
+    pub(crate) fn is_above_limit(&self) -> bool {
+        memory::data_bytes() > self.limit_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn has_spillers(&self) -> bool {
+        self.spillers.load(Relaxed) > 0
+    }
+
+    /// Records that a shard has become able or unable to spill.
+    pub(crate) fn count_spiller(&self, is_able: bool) {
+        _ = if is_able { self.spillers.fetch_add(1, Relaxed) } else { self.spillers.fetch_sub(1, Relaxed) };
+    }
+
+    pub(crate) fn set_limit_bytes(&self, bytes: usize) {
+        if self.limit_bytes.load(Relaxed) != bytes {
+            self.limit_bytes.store(bytes, Relaxed);
+        }
+    }
+}

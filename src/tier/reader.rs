@@ -1,0 +1,197 @@
+//! One shard's background reads. A *fetch* is a list of stubs, and each *run* of neighbouring records is one read.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use crossbeam_queue::SegQueue;
+use slab::Slab;
+
+use super::{Job, Stub, Unreadable, opened};
+use crate::base::clock;
+use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit::{Transit, capacity_of};
+
+/// The values that a shard fetches at once. Further fetches wait in their order.
+const MAX_FETCHING_BYTES: usize = 4 << 20;
+const MAX_RUN_BYTES: u64 = 256 << 10;
+/// A run includes a gap of up to this many times the next value's length.
+const MAX_GAP_FACTOR: usize = 3;
+
+/// The result of a fetch, in the order of its stubs.
+#[derive(Debug, Default)]
+pub(crate) struct Values {
+    bytes: Vec<u8>,
+    /// Each stub, with the start of its value in `bytes`.
+    found: Vec<(Stub, Option<usize>)>,
+    transit: Transit,
+}
+
+impl Values {
+    pub(crate) fn get(&self, index: usize) -> Result<&[u8], Unreadable> {
+        let (stub, start) = &self.found[index];
+        start.map(|start| &self.bytes[start..][..stub.len()]).ok_or(Unreadable)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Stub, Result<&[u8], Unreadable>)> {
+        self.found.iter().enumerate().map(|(index, (stub, _))| (stub, self.get(index)))
+    }
+
+    /// Counts the unreadable values, so that their shards look for their keys.
+    pub(crate) fn report_damage(&self) {
+        self.found.iter().filter(|(_, start)| start.is_none()).for_each(|(stub, _)| _ = stub.report_damage());
+    }
+
+    fn total_bytes(&self) -> usize {
+        self.found.iter().map(|(stub, _)| stub.len()).sum()
+    }
+}
+
+fn append(bytes: &mut Vec<u8>, value: &[u8]) -> usize {
+    bytes.extend_from_slice(value);
+    bytes.len() - value.len()
+}
+
+struct Fetch<T> {
+    purpose: T,
+    values: Values,
+    /// The indices of the stubs that need the disk, by position.
+    order: Vec<usize>,
+    pending_runs: usize,
+}
+
+struct Run {
+    fetch: usize,
+    /// A part of the fetch's `order`.
+    members: Range<usize>,
+    range: Range<u64>,
+    is_retry: bool,
+    began_us: u64,
+}
+
+struct Inbox {
+    results: SegQueue<(Run, Vec<u8>, Transit)>,
+    is_woken: AtomicBool,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
+
+pub(crate) struct Read {
+    run: Run,
+    inbox: Arc<Inbox>,
+}
+
+impl Read {
+    pub(crate) fn range(&self) -> &Range<u64> {
+        &self.run.range
+    }
+
+    pub(crate) fn finish(self, result: io::Result<Vec<u8>>) {
+        let bytes = opened().faults.spoil(result.unwrap_or_default(), self.run.is_retry);
+        let transit = Transit::of(bytes.capacity());
+        self.inbox.results.push((self.run, bytes, transit));
+        if !self.inbox.is_woken.swap(true, SeqCst) {
+            (self.inbox.wake)();
+        }
+    }
+}
+
+/// `T` is the purpose of a fetch.
+pub(crate) struct Reader<T> {
+    inbox: Arc<Inbox>,
+    waiting: VecDeque<(T, Values)>,
+    running: Slab<Fetch<T>>,
+    running_bytes: usize,
+    done: VecDeque<usize>,
+}
+
+impl<T> Reader<T> {
+    /// Any thread calls `wake` when [`Reader::next_done`] has work.
+    pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> Reader<T> {
+        let inbox = Arc::new(Inbox { results: SegQueue::new(), is_woken: false.into(), wake: Box::new(wake) });
+        Reader { inbox, waiting: VecDeque::new(), running: Slab::new(), running_bytes: 0, done: VecDeque::new() }
+    }
+
+    pub(crate) fn fetch(&mut self, purpose: T, stubs: Vec<Stub>) {
+        let found = stubs.into_iter().map(|stub| (stub, None)).collect();
+        self.waiting.push_back((purpose, Values { found, ..Values::default() }));
+        self.start_waiting();
+    }
+
+    pub(crate) fn next_done(&mut self) -> Option<(T, Values)> {
+        if self.inbox.is_woken.swap(false, SeqCst) {
+            while let Some((run, bytes, _transit)) = self.inbox.results.pop() {
+                self.on_read(&run, &bytes);
+            }
+        }
+        let Fetch { purpose, values, .. } = self.running.remove(self.done.pop_front()?);
+        self.running_bytes -= values.total_bytes();
+        self.start_waiting();
+        Some((purpose, values))
+    }
+
+    fn start_waiting(&mut self) {
+        while self.running_bytes < threshold!(MAX_FETCHING_BYTES)
+            && let Some((purpose, mut values)) = self.waiting.pop_front()
+        {
+            self.running_bytes += values.total_bytes();
+            values.bytes.reserve_exact(values.total_bytes());
+            values.transit.cover([values.bytes.capacity(), capacity_of(&values.found)]);
+            for (stub, start) in &mut values.found {
+                *start = stub.with_unwritten(|value| append(&mut values.bytes, value));
+            }
+            let mut order: Vec<usize> = (0..values.found.len()).filter(|at| values.found[*at].1.is_none()).collect();
+            order.sort_unstable_by_key(|at| values.found[*at].0.range().start);
+            let count = order.len();
+            let (fetch, mut next) = (self.running.insert(Fetch { purpose, values, order, pending_runs: 0 }), 0);
+            while next < count {
+                next = self.submit_run(fetch, next..count, false);
+            }
+            if count == 0 {
+                self.done.push_back(fetch);
+                (self.inbox.wake)();
+            }
+        }
+    }
+
+    /// Reads the longest run at the start of `candidates`, and returns its end.
+    fn submit_run(&mut self, fetch: usize, candidates: Range<usize>, is_retry: bool) -> usize {
+        let Fetch { values, order, pending_runs, .. } = &mut self.running[fetch];
+        let stub_at = |member: usize| &values.found[order[member]].0;
+        let (mut members, mut range) = (candidates.start..candidates.start + 1, stub_at(candidates.start).range());
+        for stub in (members.end..candidates.end).map(stub_at) {
+            let next = stub.range();
+            if next.start > range.end + (MAX_GAP_FACTOR * stub.len()) as u64 || next.end > range.start + MAX_RUN_BYTES {
+                break;
+            }
+            (members.end, range.end) = (members.end + 1, next.end);
+        }
+        *pending_runs += 1;
+        let (end, run) = (members.end, Run { fetch, members, range, is_retry, began_us: clock::steady_us() });
+        opened().queue.submit(Job::Read(Read { run, inbox: self.inbox.clone() }));
+        end
+    }
+
+    /// Takes a run's values. Each that is missing or damaged gets a second read of its own.
+    fn on_read(&mut self, run: &Run, bytes: &[u8]) {
+        let mut is_sound = true;
+        for member in run.members.clone() {
+            let Fetch { values, order, .. } = &mut self.running[run.fetch];
+            let (stub, start) = &mut values.found[order[member]];
+            let record = bytes.get((stub.range().start - run.range.start) as usize..).unwrap_or_default();
+            *start = stub.value_in(record).map(|value| append(&mut values.bytes, value));
+            is_sound &= start.is_some();
+            if start.is_none() && !run.is_retry {
+                rare_path!("a read of the tier is repeated");
+                self.submit_run(run.fetch, member..member + 1, true);
+            }
+        }
+        opened().stats.count_read(bytes.len(), run.began_us, is_sound);
+        self.running[run.fetch].pending_runs -= 1;
+        if self.running[run.fetch].pending_runs == 0 {
+            self.done.push_back(run.fetch);
+        }
+    }
+}
