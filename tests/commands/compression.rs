@@ -24,7 +24,7 @@ fn documents() -> Vec<Vec<u8>> {
 }
 
 /// Runs a command for each of the keys `0..keys` in pipelines, and returns the replies.
-fn for_keys(conn: &mut Conn, keys: usize, command: impl Fn(usize, &mut Vec<u8>)) -> Vec<Reply> {
+pub(crate) fn for_keys(conn: &mut Conn, keys: usize, command: impl Fn(usize, &mut Vec<u8>)) -> Vec<Reply> {
     let mut replies = Vec::new();
     for first in (0..keys).step_by(20) {
         let (mut bytes, batch) = (Vec::new(), first..keys.min(first + 20));
@@ -60,7 +60,7 @@ fn limit(conn: &mut Conn, room: u64) -> u64 {
     limit
 }
 
-fn random_command(rng: &mut Rng) -> Vec<Vec<u8>> {
+pub(crate) fn random_command(rng: &mut Rng) -> Vec<Vec<u8>> {
     #[rustfmt::skip]
     const COMMANDS: &[&str] = &[
         "SET K V", "SET K V", "SET K V", "SET K V", "SET K V PXAT 99999999999999", "SET K V KEEPTTL GET",

@@ -25,6 +25,7 @@ mod scan_cursors;
 mod scripts;
 mod sorted_sets;
 mod stream_groups;
+mod tier;
 mod tracking;
 mod transactions;
 
