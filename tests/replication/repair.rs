@@ -467,7 +467,7 @@ fn a_repair_with_a_huge_value_waits_for_the_save_and_the_rewrite() {
     let (mut old, new) = diverged(&LOGS);
     run(&new, "CONFIG SET rdb-key-save-delay 600;BGSAVE;SETRANGE huge 70000000 v");
     follow(&old, &new);
-    assert!(["too large to be copied", "DB saved on disk"].iter().all(|line| new.log().contains(line)));
+    assert!(["too large or cold to be copied", "DB saved on disk"].iter().all(|line| new.log().contains(line)));
     run(&new, "INCR a;WAITAOF 0 1 0");
     old.kill();
     old.restart();
