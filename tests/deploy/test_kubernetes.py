@@ -260,10 +260,20 @@ def chart(space):
         ("needs persistence", {"mode": "group-cluster", "persistence": {"enabled": False}}),
         ("not both", {"auth": {"password": "a", "existingSecret": "b"}}),
         ("Set that limit", {"resources": {"limits": None}}),
+        ("/tier/size", {"tier": {"size": "40gb"}}),
+        ("needs a maxmemory", {"tier": {"enabled": True}, "maxmemory": 0}),
+        ("needs tier.volume", {"tier": {"enabled": True, "storageClass": "ssd"}}),
     ]:
         fails(reason, space.helm, "install", **values)
     assert "maxmemory 4000000000\n" in space.helm("template", maxmemory=4_000_000_000)
     assert "$(REDISCLI_AUTH)" not in space.helm("template", auth={"existingSecret": "own"})
+    for tier, texts in [
+        ({"size": "10Gi"}, ["tier-size 9152mb\n", "sizeLimit: 10Gi"]),
+        ({"size": "10G", "volume": "ephemeral", "storageClass": "ssd"}, ["tier-size 8518mb\n", 'ClassName: "ssd"']),
+        ({"collections": True}, ["tier-collections yes\n"]),
+    ]:
+        manifest = space.helm("template", tier={"enabled": True, **tier})
+        assert all(text in manifest for text in texts), manifest
     space.say("linted; the manifests match the chart; bad values are refused")
 
 

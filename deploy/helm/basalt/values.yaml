@@ -39,6 +39,19 @@ persistence:
   # Empty means the default class.
   storageClass: ""
 
+tier:
+  # Moves cold values to a scratch volume of each pod, which should be a local SSD.
+  enabled: false
+  # The volume, in whole G, Gi, T or Ti. The tier takes 90 % of it minus 64 MiB, and should be twice the cold data.
+  size: 32Gi
+  # emptyDir uses the machine's disk: add the size to resources.requests.ephemeral-storage, and to any such limit.
+  # ephemeral claims a volume that is deleted with the pod.
+  volume: emptyDir
+  # For an ephemeral volume. Empty means the default class.
+  storageClass: ""
+  # Also moves packed hashes and JSON, not only strings.
+  collections: false
+
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}

@@ -84,6 +84,13 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end -}}
 
+{{/* The tier-size for a volume of this size. The rest is for the file system's tables, journal and reserved blocks. */}}
+{{- define "basalt.tierSize" -}}
+{{- $unit := get (dict "G" 1000000000 "Gi" 1073741824 "T" 1000000000000 "Ti" 1099511627776) (regexFind "[GT]i?" .) -}}
+{{- $mib := div (mul (regexFind "[0-9]+" . | atoi) $unit) 1048576 -}}
+{{ sub (div (mul $mib 90) 100) 64 }}mb
+{{- end -}}
+
 {{- define "basalt.conf" -}}
 include /secrets/node-auth.conf
 dir /data
@@ -100,6 +107,13 @@ metrics-port 9121
 shards {{ int .Values.shards }}
 # A full node refuses writes. For a cache, add: maxmemory-policy allkeys-adaptive
 maxmemory {{ ternary .Values.maxmemory (int64 .Values.maxmemory) (kindIs "string" .Values.maxmemory) }}
+{{- if (.Values.tier).enabled }}
+tier-dir /tier
+tier-size {{ include "basalt.tierSize" .Values.tier.size }}
+{{- if .Values.tier.collections }}
+tier-collections yes
+{{- end }}
+{{- end }}
 {{- if hasPrefix "group" .Values.mode }}
 # A group in which two members crash at once stops until GROUP RECOVER FORCE. To avoid that, let every write
 # wait for the volumes with: appendfsync always

@@ -14,6 +14,12 @@
 {{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.enabled) }}
 {{- fail "metrics.serviceMonitor.enabled needs metrics.enabled." }}
 {{- end }}
+{{- if and (.Values.tier).enabled (regexMatch "^0+[a-zA-Z]*$" (toString .Values.maxmemory)) }}
+{{- fail "tier.enabled needs a maxmemory above 0." }}
+{{- end }}
+{{- if and (.Values.tier).enabled .Values.tier.storageClass (ne .Values.tier.volume "ephemeral") }}
+{{- fail "tier.storageClass needs tier.volume: ephemeral." }}
+{{- end }}
 {{- $name := include "basalt.name" . }}
 {{- $firstGroup := lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-g0") }}
 {{- $isOwn := eq $name (dig "metadata" "labels" "app" "" $firstGroup) }}

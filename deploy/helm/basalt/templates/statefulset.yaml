@@ -116,9 +116,26 @@ spec:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: data, mountPath: /data}
+            {{- if (.Values.tier).enabled }}
+            - {name: tier, mountPath: /tier}
+            {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ include "basalt.name" . }}}}
         - {name: secrets, secret: {secretName: {{ include "basalt.filesSecret" . | quote }}}}
+        {{- if and (.Values.tier).enabled (eq .Values.tier.volume "ephemeral") }}
+        - name: tier
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                accessModes: [ReadWriteOnce]
+                {{- with .Values.tier.storageClass }}
+                storageClassName: {{ quote . }}
+                {{- end }}
+                resources:
+                  requests: {storage: {{ .Values.tier.size }}}
+        {{- else if (.Values.tier).enabled }}
+        - {name: tier, emptyDir: {sizeLimit: {{ .Values.tier.size }}}}
+        {{- end }}
   {{- if not .Values.persistence.enabled }}
         - {name: data, emptyDir: {}}
   {{- else }}
