@@ -21,11 +21,28 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} takes over 10 ms for 1 % of its commands"}
+      # A healthy SSD tier keeps the data between 90 and 95 %, and its buffers come on top.
       - alert: BasaltMemoryNearlyFull
-        expr: (redis_memory_used_bytes / (redis_memory_max_bytes > 0) and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}) > 0.9
+        expr: (redis_memory_used_bytes / (redis_memory_max_bytes > 0) and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"} unless ((redis_memory_used_bytes - redis_mem_not_counted_for_eviction_bytes) / redis_memory_max_bytes <= 0.95 and basalt_tier_size_bytes)) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is above 90 % of maxmemory and does not evict"}
+      # Reclaiming makes a full tier look free now and then.
+      - alert: BasaltTierFull
+        expr: max_over_time(basalt_tier_full[5m]) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has a full SSD tier"}
+      - alert: BasaltTierFailing
+        expr: basalt_tier_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot write to its SSD tier"}
+      - alert: BasaltTierUnreadable
+        expr: increase(basalt_tier_unreadable_total[15m]) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has unreadable values in its SSD tier"}
       - alert: BasaltTooManyClients
         expr: redis_connected_clients / redis_max_clients > 0.9
         for: 5m

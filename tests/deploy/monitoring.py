@@ -69,10 +69,11 @@ def start_nodes():
         " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE")
     primary = start_node(PRIMARY, ["maxmemory 1gb", "appendonly yes", "repl-diskless-sync-delay 0"])
     start_node(REPLICA, [f"replicaof 127.0.0.1 {PRIMARY}", "masterauth secret"])
-    start_node(CLUSTER, ["cluster-enabled yes"])
+    start_node(CLUSTER, ["cluster-enabled yes", "maxmemory 32mb", "tier-dir .", "tier-size 128mb"])
     run(cli(CLUSTER, "cluster addslotsrange 0 16383"))
     wait_until("the replica follows", lambda: "link_status:up" in run(cli(REPLICA, "info")).stdout)
     wait_until("the cluster serves", lambda: "state:ok" in run(cli(CLUSTER, "cluster info")).stdout)
+    run(cli(CLUSTER, ""), input="".join(f"setrange cold:{n} 60000 x\n" for n in range(1000)))
     group = [f"monitor group 127.0.0.1 {PRIMARY} 1", "auth-pass group secret", "down-after-milliseconds group 3000"]
     start_node(SENTINEL, [f"sentinel {line}" for line in group], "--sentinel")
     run(cli(PRIMARY, "no-such-command"), check=False)
@@ -137,6 +138,8 @@ with tempfile.TemporaryDirectory() as folder:
         primary = start_nodes()
         run(cli(REPLICA, "set refused 1"), check=False)
         start_prometheus()
+        run(cli(CLUSTER, ""), input="".join(f"get cold:{n}\n" for n in range(100)))
+        wait_until("reads of the tier are scraped", lambda: query("rate(basalt_tier_reads_total[1m]) > 0"))
         check_format()
         check_queries("alerts.yml without thresholds", re.findall(r"expr: (.*) (?:==|<|>) \S+\n", (FILES / "alerts.yml").read_text()))
         for dashboard in [FILES / "dashboard.json", *map(Path, sys.argv[2:])]:
