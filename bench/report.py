@@ -6,6 +6,7 @@ as it is. Only a failure gives the exit status 1. bench/README.md names the prog
 """
 
 import argparse
+import math
 import os
 import platform
 import re
@@ -39,6 +40,10 @@ from harness.programs import (
 )
 from harness.servers import Setup
 from harness.tables import Row, format_table
+from harness.tier.common import FULL_SIZE, Size, collect
+from harness.tier.costs import COSTS_SIZE, costs
+from harness.tier.data import data
+from harness.tier.reads import reads, require_memcached
 from harness.turns import Bench, Options, Turn
 
 import cluster
@@ -97,6 +102,14 @@ class Run:
         """Runs a scenario of cache.py with its options."""
         arguments = cache.parse_arguments([self.build.path, *command.split()])
         return list(arguments.scenario(program or self.build, arguments))
+
+    def tier_size(self, full: Size) -> Size:
+        return Size(self.amount("MB", full.megabytes, 300), self.amount("MiB of maxmemory", full.maxmemory_mib, 64))
+
+    def whole_seconds(self, default: int) -> int:
+        seconds: int = math.ceil(self.arguments.seconds or (1 if self.arguments.quick else default))
+        self.settings.append(f"turns of {seconds} s")
+        return seconds
 
     def with_modules(self) -> modules.Run:
         if not (redis := modules.find_redis()):
@@ -312,6 +325,22 @@ def container(run: Run) -> list[Row]:
     return columns(rows, "snapshots", "full syncs", "killed", "VmHWM, MiB")
 
 
+def tier_data(run: Run) -> list[Row]:
+    """moving ten times the data that fits in memory; this and the next two need root"""
+    return collect(data(run.build, run.tier_size(FULL_SIZE)))
+
+
+def tier_reads(run: Run) -> list[Row]:
+    """GETs from the SSD tier, beside memcached's extstore"""
+    run.programs.append(require_memcached())
+    return collect(reads(run.build, run.tier_size(FULL_SIZE), run.rounds(3), run.whole_seconds(2)))
+
+
+def tier_costs(run: Run) -> list[Row]:
+    """hot GETs beside a slow disk, and bytes written per byte spilled"""
+    return collect(costs(run.build, run.tier_size(COSTS_SIZE), run.rounds(7), run.whole_seconds(1)))
+
+
 def module_commands(run: Run) -> list[Row]:
     """JSON and Bloom commands; this and the next two need Redis's modules"""
     rows = modules.commands(replace(run.with_modules(), options=run.bench(9, scaling.SHARED_TURN_SECONDS).options))
@@ -335,6 +364,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
         *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
         *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
+        *(tier_data, tier_reads, tier_costs),
     )
 }
 

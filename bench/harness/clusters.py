@@ -43,6 +43,12 @@ class Router:
             link.close()
 
 
+def run_tool(program: Program, *words: str) -> None:
+    done = subprocess.run([program.path, *words], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise BenchError(f"{words[0]} has failed: {done.stdout}{done.stderr}")
+
+
 class Cluster:
     """`grow` gives the last shard its share of the slots, and `shrink` takes them back."""
 
@@ -60,21 +66,16 @@ class GroupCluster(Cluster):
         self.program = program
         nets = range(1, count + spares + 1)
         self.shards = [stack.enter_context(group(program, net, "--cluster-enabled", "yes")) for net in nets]
-        self.run_tool("create-cluster", *(f"{host}:{PORT}" for shard in self.shards[:count] for host in shard.hosts))
+        run_tool(program, "create-cluster", *(f"{host}:{PORT}" for shard in self.shards[:count] for host in shard.hosts))
 
     def contact(self) -> str:
         return f"{self.shards[0].hosts[0]}:{PORT}"
 
-    def run_tool(self, *words: str) -> None:
-        done = subprocess.run([self.program.path, *words], capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            raise BenchError(f"{words[0]} has failed: {done.stdout}{done.stderr}")
-
     def grow(self) -> None:
-        self.run_tool("add-group", f"{self.shards[-1].hosts[0]}:{PORT}", self.contact())
+        run_tool(self.program, "add-group", f"{self.shards[-1].hosts[0]}:{PORT}", self.contact())
 
     def shrink(self) -> None:
-        self.run_tool("remove-group", info(self.shards[-1].hosts[0])["group_name"], self.contact())
+        run_tool(self.program, "remove-group", info(self.shards[-1].hosts[0])["group_name"], self.contact())
 
 
 class ValkeyCluster(Cluster):

@@ -43,6 +43,7 @@ class Kind(Enum):
     REDIS = "Redis"
     VALKEY = "Valkey"
     POGOCACHE = "pogocache"
+    MEMCACHED = "memcached"
 
 
 @dataclass(frozen=True)

@@ -32,13 +32,14 @@ PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
 WAIT_FOR_THREADS = 0x40000000
 
 
-def until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + REPLY_TIMEOUT_SECONDS
+def until(what: str, holds: Callable[[], bool], patience: int = 1) -> None:
+    """`patience` multiplies both the timeout and the pause between attempts."""
+    deadline = time.monotonic() + REPLY_TIMEOUT_SECONDS * patience
     while time.monotonic() < deadline:
         with suppress(OSError, ReplyError):
             if holds():
                 return
-        time.sleep(0.002)
+        time.sleep(0.002 * patience)
     raise TimeoutError(what)
 
 
@@ -287,7 +288,9 @@ def free_port() -> int:
 
 
 @contextmanager
-def start_empty(setup: Setup, cpus: Sequence[int], *options: str, port: int = 0, folder: str = "") -> Iterator[Server]:
+def start_empty(
+    setup: Setup, cpus: Sequence[int], *options: str, port: int = 0, folder: str = "", patience: int = 1
+) -> Iterator[Server]:
     """Runs a server until the block ends, by default on a free port and in a temporary folder."""
     with ExitStack() as stack:
         folder = folder or stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
@@ -302,7 +305,7 @@ def start_empty(setup: Setup, cpus: Sequence[int], *options: str, port: int = 0,
             with closing(Connection(port, setup.host)) as connection:
                 return connection.ask("PING") == ["PONG"]
 
-        until(f"{setup.name} answers", answers)
+        until(f"{setup.name} answers", answers, patience)
         server = Server(setup, process.pid, port)
         stack.callback(server.connection.close)
         yield server

@@ -80,7 +80,7 @@ def sync(programs: Sequence[Program], rounds: int, megabytes: int = MEGABYTES) -
 
 
 @contextmanager
-def memory_limit() -> Iterator[tuple[str, ...]]:
+def memory_limit(limit_bytes: int = MEMORY_LIMIT_BYTES) -> Iterator[tuple[str, ...]]:
     """Yields a launcher that runs a command in a new cgroup."""
     root = Path("/sys/fs/cgroup")
     parent, file = (root / "memory", "memory.limit_in_bytes") if (root / "memory").is_dir() else (root, "memory.max")
@@ -89,7 +89,7 @@ def memory_limit() -> Iterator[tuple[str, ...]]:
     except OSError as error:
         raise MissingError(f"it cannot create a cgroup: {error}") from error
     try:
-        (cgroup / file).write_text(str(MEMORY_LIMIT_BYTES))
+        (cgroup / file).write_text(str(limit_bytes))
         yield "sh", "-c", 'echo $$ >"$0" && exec "$@"', str(cgroup / "cgroup.procs")
     finally:
         # A peer's fork ends a moment after its parent.
