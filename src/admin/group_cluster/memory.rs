@@ -6,17 +6,20 @@ use crate::admin::client::Info;
 use crate::observe::info::bytes_to_human;
 use crate::slots::{Ranges, SLOTS};
 
-/// The share of a full target's `maxmemory` that one transfer brings. The target cannot evict those keys until the
+/// The share of a full target's limit that one transfer brings. The target cannot evict those keys until the
 /// transfer ends, so it evicts that much of its own.
 const TRANSFER_PERCENT: u64 = 3;
+/// An SSD tier reclaims only half-empty extents, so values can count on only this fraction of its file.
+const TIER_DIVISOR: u64 = 2;
 
-/// A primary's memory, in bytes.
+/// A primary's memory, in bytes. An SSD tier counts as further memory.
 #[derive(Clone, Copy, Default)]
 pub(in crate::admin) struct Memory {
     /// What counts towards the limit, and the part of it that holds keys.
     used: u64,
     data: u64,
     limit: Option<u64>,
+    has_tier: bool,
     eviction: Eviction,
 }
 
@@ -31,10 +34,12 @@ enum Eviction {
 impl Memory {
     pub(super) fn of(info: &Info) -> Memory {
         let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+        let (cold, tier) = (info.number("tier_values_bytes"), info.number("tier_size_bytes") / TIER_DIVISOR);
         Memory {
-            used,
-            data: used.min(info.number("used_memory_dataset")),
-            limit: Some(info.number("maxmemory")).filter(|limit| *limit > 0),
+            used: used + cold,
+            data: used.min(info.number("used_memory_dataset")) + cold,
+            limit: Some(info.number("maxmemory")).filter(|limit| *limit > 0).map(|limit| limit.saturating_add(tier)),
+            has_tier: tier > 0,
             eviction: match info.get("maxmemory_policy").and_then(|policy| policy.split('-').next()) {
                 Some("allkeys") => Eviction::All,
                 Some("volatile") => Eviction::Expiring,
@@ -107,11 +112,34 @@ impl Weights {
         }
         let text = format!("'{name}' goes from {} to about {}", bytes_to_human(memory.used), bytes_to_human(after));
         let Some(limit) = memory.limit else { return Ok(text) };
-        let text = format!("{text}, with a maxmemory of {}", bytes_to_human(limit));
+        let bound = if memory.has_tier { "capacity in memory and tier" } else { "maxmemory" };
+        let text = format!("{text}, with a {bound} of {}", bytes_to_human(limit));
         match after.saturating_sub(limit.max(memory.used)) {
             0 => Ok(text),
             excess if excess <= spare => Ok(format!("{text}, so it will evict about {}", bytes_to_human(excess))),
             _ => Err(format!("{text}, and cannot evict enough")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::reply::Reply;
+
+    fn memory(fields: &str) -> Memory {
+        let text = format!("used_memory:900\nused_memory_dataset:800\n{fields}");
+        Memory::of(&Info::of(Reply::Bulk(text.bytes().collect())).unwrap())
+    }
+
+    #[test]
+    fn cold_values_count_as_data_and_half_of_the_tier_as_room() {
+        let plain = memory("maxmemory:1000");
+        assert_eq!((plain.data, plain.transfer_bytes()), (800, 100));
+        let tiered = memory("maxmemory:1000\ntier_size_bytes:20000\ntier_values_bytes:4000");
+        assert_eq!((tiered.data, tiered.transfer_bytes()), (4800, 6100));
+        let full = memory("maxmemory:1000\ntier_size_bytes:20000\ntier_values_bytes:15000");
+        assert_eq!(full.transfer_bytes(), 330);
+        assert_eq!(memory("maxmemory:0\ntier_size_bytes:20000").limit, None);
     }
 }
