@@ -36,7 +36,7 @@ pub mod shard;
 mod skip;
 pub mod slots;
 mod snapshot;
-mod tier;
+pub mod tier;
 pub mod tracking;
 mod transaction;
 pub mod types;

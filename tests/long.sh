@@ -3,7 +3,7 @@
 #
 # Usage: tests/long.sh [CHECK...]    Without arguments, all checks run. With --list, it prints their names.
 #
-#   swarm       The swarm test on new seeds: a test build, which must reach every rare path, and the release build.
+#   swarm       The swarm test on new seeds: a test build, which must reach every rare path, the SSD tier, and the release build.
 #   simulators  The simulators and fuzzers, with many more histories than by default.
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
@@ -60,6 +60,7 @@ swarm_step() {
 
 check_swarm() {
     swarm_step "swarm: test build" 4800
+    swarm_step "swarm: SSD tier" 7200 BASALT_SWARM_TIER=1
     step "swarm: build" cargo build --release
     swarm_step "swarm: release build" 1200 "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/release/basalt")"
 }

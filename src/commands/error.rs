@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::keyspace::{StringError, WrongType};
+use crate::keyspace::ValueError;
 use crate::resp::Args;
+use crate::tier::{UNREADABLE, Unreadable};
 
 /// An error reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,18 +77,18 @@ impl std::fmt::Display for Error {
     }
 }
 
-impl From<StringError> for Error {
-    fn from(error: StringError) -> Error {
+impl From<ValueError> for Error {
+    fn from(error: ValueError) -> Error {
         match error {
-            StringError::WrongType => Error::WrongType,
-            StringError::Unreadable => Error::text(crate::tier::UNREADABLE),
+            ValueError::WrongType => Error::WrongType,
+            ValueError::Unreadable => Unreadable.into(),
         }
     }
 }
 
-impl From<WrongType> for Error {
-    fn from(_: WrongType) -> Error {
-        Error::WrongType
+impl From<Unreadable> for Error {
+    fn from(_: Unreadable) -> Error {
+        Error::text(UNREADABLE)
     }
 }
 

@@ -267,6 +267,8 @@ directives! {
     tier_dir: OsString = ("tier-dir", [], Kind::Text, "", Start, Memory),
     /// Size of the file in `tier-dir`. Allow twice the cold data.
     tier_size: u64 = ("tier-size", [], SIZE, "0", Start, Memory),
+    /// Whether small hashes and JSON documents move to the tier too. Editing a cold one makes its shard wait.
+    tier_collections: bool = ("tier-collections", [], Kind::YesNo, "no", Runtime, Memory),
     /// Whether memory is compacted, so that resident memory stays close to used memory.
     activedefrag: bool = ("activedefrag", [], Kind::YesNo, "yes", Runtime, Memory),
     /// Compaction starts only if resident memory exceeds used memory by this much. Unless you set this, 4mb applies

@@ -27,6 +27,8 @@ const COMPARED_DIRECTIVES: &[&str] = &[
     "tls-auth-clients",
     "rename-command",
     "group-replicate-acl",
+    "tier-size",
+    "tier-collections",
 ];
 const DIGEST_DIGITS: usize = 4;
 

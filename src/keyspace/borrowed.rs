@@ -95,7 +95,7 @@ impl Keyspace {
                 self.remove(db, place, hash);
             }
             if self.tiering.is_on {
-                self.tiering.spiller.note_stored(entry.spillable_len().unwrap_or(0));
+                self.tiering.spiller.note_stored(entry.spillable_len(self.tiering.takes_collections).unwrap_or(0));
             }
             if self.compressor.is_on {
                 self.compressor.schedule(&mut entry, db, hash);

@@ -105,7 +105,7 @@ impl Incoming {
     }
 
     /// Calls `add` to append elements to the collection at `key`, unpacking it first if it is packed. Returns `None` if
-    /// there is no such collection.
+    /// there is no such collection, or the tier has lost it.
     pub fn extend<R>(
         &mut self,
         db: usize,
@@ -117,6 +117,10 @@ impl Incoming {
         let table = &mut self.tables[db];
         let place = table.find(hash, key)?;
         let entry = table.entry_mut(place);
+        if let Some(stub) = entry.stub() {
+            let bytes = stub.read().ok()?;
+            entry.make_warm(&bytes);
+        }
         let due_before = entry.field_expiry();
         if let ValueRef::Packed(kind, bytes) = entry.value() {
             let object = Box::new(unpack(kind, bytes));

@@ -31,6 +31,7 @@ mod eviction;
 mod expiry;
 mod export;
 mod field_expiry;
+mod hand;
 mod hash;
 mod lent_table;
 mod loading;
@@ -52,8 +53,8 @@ pub mod usage;
 mod view;
 
 pub use crate::types::value::{
-    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, StringError, Value,
-    ValueRef, WrongType,
+    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, Value, ValueError,
+    ValueRef,
 };
 pub use borrowed::Borrowed;
 pub use changes::{Change, ChangeKind, Changes, EventClass, EventDetails};

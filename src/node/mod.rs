@@ -9,6 +9,7 @@
 mod check_config;
 
 use std::ops::Range;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
@@ -222,8 +223,8 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
-    if let Some(tier) = tier {
-        runtime::storage::start(tier, executors.driver(), shards)
+    if let Some(tier) = &tier {
+        runtime::storage::start(tier.0, executors.driver(), shards)
             .map_err(|error| format!("The tier's threads cannot start: {error}"))?;
     }
     ports.map_or(Ok(()), |ports| ports.start(config.clone(), commands.clone()))?;
@@ -251,7 +252,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         // It is fine if the file has already been removed.
         let _ = std::fs::remove_file(&config.unixsocket);
     }
-    tier.inspect(|tier| tier.file.remove());
+    drop(tier);
     if let Some(Err(error)) = pidfile.map(PidFile::remove) {
         warn!("{error}");
     }
@@ -259,15 +260,33 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     outcome
 }
 
-fn open_tier(config: &Config) -> Result<Option<&'static Tier>, String> {
+/// Removes the tier's file when dropped, so that a failed start also frees the disk.
+struct OpenTier(&'static Tier);
+
+impl Drop for OpenTier {
+    fn drop(&mut self) {
+        self.0.file.remove();
+    }
+}
+
+fn open_tier(config: &Config) -> Result<Option<OpenTier>, String> {
+    let Some(dir) = tier_dir(config)? else { return Ok(None) };
+    tier_warning(config).iter().for_each(|warning| warn!("{warning}"));
+    Ok(Some(OpenTier(tier::open(dir, config.tier_size)?)))
+}
+
+/// Returns the tier's folder, or `None` if this process has no tier.
+fn tier_dir(config: &Config) -> Result<Option<&Path>, String> {
     if config.is_trial() || config.sentinel.is_some() {
         return Ok(None);
     } else if config.tier_dir.is_empty() {
         return if config.tier_size == 0 { Ok(None) } else { Err("'tier-size' needs a 'tier-dir'.".to_owned()) };
-    } else if config.maxmemory == 0 {
-        warn!("The tier stays empty until 'maxmemory' is set.");
     }
-    tier::open(config.tier_dir.as_ref(), config.tier_size).map(Some)
+    Ok(Some(Path::new(&config.tier_dir)))
+}
+
+fn tier_warning(config: &Config) -> Option<&'static str> {
+    (config.maxmemory == 0).then_some("The tier stays empty until 'maxmemory' is set.")
 }
 
 /// The state of the main thread while the executors run. Additional executors are started from the main thread, because

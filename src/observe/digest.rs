@@ -73,12 +73,7 @@ impl From<Option<u64>> for Expires {
 
 /// Returns Redis's numeric code for the value's type.
 fn type_number(value: ValueRef<'_>) -> u32 {
-    let kind = match value {
-        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => Kind::String,
-        ValueRef::Packed(kind, _) => kind,
-        ValueRef::Object(object) => object.kind(),
-    };
-    match kind {
+    match value.kind() {
         Kind::String => 0,
         Kind::List => 1,
         Kind::Set => 2,
@@ -95,7 +90,7 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
         ValueRef::Str(StrRef::Inline(bytes)) => digest.mix(bytes),
         ValueRef::Str(StrRef::Shared(bytes)) => digest.mix(bytes),
         ValueRef::Compressed(text) => text.with_plain(|bytes| digest.mix(bytes)),
-        ValueRef::Cold(stub) => digest.mix(&stub.read_or_stop()),
+        ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
         ValueRef::Packed(Kind::List, bytes) => {
             compact_list::range(bytes, Side::Front, 0, usize::MAX, |item| digest.mix(item.text(&mut [0; _])));
         }

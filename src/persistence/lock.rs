@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{self, Path, PathBuf};
 
 use super::Error;
@@ -70,19 +70,7 @@ impl Drop for Lock {
 
 /// Opens or creates `path` and locks it. Returns `None` if another process holds the lock.
 pub(super) fn open_and_lock(path: &Path) -> io::Result<Option<File>> {
-    loop {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
-        if !lock(&file)? {
-            return Ok(None);
-        }
-        // Check that `path` still names the locked file, and retry if not. The previous holder may have removed or
-        // renamed the file before unlocking it.
-        match fs::metadata(path) {
-            Ok(named) if is_same_file(&named, &file.metadata()?) => return Ok(Some(file)),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
-    }
+    files::open_and_lock(OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE), path)
 }
 
 /// Removes a file that was locked with [`open_and_lock`], if the locking process is gone. Returns whether the file was
@@ -90,25 +78,10 @@ pub(super) fn open_and_lock(path: &Path) -> io::Result<Option<File>> {
 pub(super) fn remove_if_unlocked(path: &Path) -> io::Result<bool> {
     let remove = || {
         let file = OpenOptions::new().write(true).open(path)?;
-        let is_dead = sys::try_lock(&file).is_ok() && is_same_file(&fs::metadata(path)?, &file.metadata()?);
+        let is_dead = sys::try_lock(&file).is_ok() && files::is_same_file(&fs::metadata(path)?, &file.metadata()?);
         if is_dead { fs::remove_file(path).map(|()| true) } else { Ok(false) }
     };
     remove().or_else(|error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) })
-}
-
-fn is_same_file(a: &fs::Metadata, b: &fs::Metadata) -> bool {
-    (a.dev(), a.ino()) == (b.dev(), b.ino())
-}
-
-/// Tries to lock `file`. Returns false if another process holds the lock.
-fn lock(file: &File) -> io::Result<bool> {
-    let Err(error) = sys::try_lock(file) else { return Ok(true) };
-    match error.raw_os_error() {
-        Some(libc::EWOULDBLOCK) => Ok(false),
-        // If the file system does not support locks, continue without the lock.
-        code if code == Some(libc::ENOLCK) || files::is_unsupported(&error) => Ok(true),
-        _ => Err(error),
-    }
 }
 
 /// Describes this process. It includes the host name, because a process ID is meaningless in another container.

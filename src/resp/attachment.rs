@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cold::ColdString;
+use super::cold::ColdReply;
 use super::output::Out;
 use super::writer::{Proto, Writer};
 use crate::base::swarm::threshold;
@@ -39,7 +39,7 @@ pub(crate) const MAX_REPLY_BYTES: usize = 1 << 46;
 pub enum Attachment {
     Shared(Bytes),
     Generated(Box<RandomDraws>),
-    Cold(Box<ColdString>),
+    Cold(Box<ColdReply>),
     /// Stands for the rest of a reply that the node has no memory for. It exceeds every limit, so the reply is dropped.
     Omitted,
 }
@@ -51,7 +51,7 @@ impl Attachment {
         match self {
             Attachment::Shared(bytes) => bytes.len(),
             Attachment::Generated(draws) => threshold!(PIECE_BYTES) + draws.pool.held_bytes(),
-            Attachment::Cold(string) => string.stub.len(),
+            Attachment::Cold(cold) => cold.held_bytes(),
             Attachment::Omitted => 2 * MAX_REPLY_BYTES,
         }
     }
@@ -60,7 +60,7 @@ impl Attachment {
     pub fn has_more(&self) -> bool {
         match self {
             Attachment::Shared(_) | Attachment::Omitted => false,
-            Attachment::Cold(string) => string.reply.is_empty(),
+            Attachment::Cold(cold) => cold.reply.is_empty(),
             Attachment::Generated(draws) => draws.left > 0 || !draws.rest.is_empty(),
         }
     }
@@ -70,7 +70,7 @@ impl Attachment {
         debug_assert!(self.has_more());
         match self {
             Attachment::Generated(draws) => draws.next_piece(),
-            Attachment::Cold(string) => string.read(),
+            Attachment::Cold(cold) => cold.read(),
             Attachment::Shared(_) | Attachment::Omitted => {}
         }
     }

@@ -1,4 +1,6 @@
-//! Replies with strings that are in the SSD tier. The reply waits for the disk, and its command does not.
+//! Replies with values that are in the SSD tier. The reply waits for the disk, and its command does not.
+
+use std::sync::Arc;
 
 use super::writer::write_bulk;
 use super::{Attachment, Mark, Out};
@@ -7,32 +9,46 @@ use crate::tier::{Stub, UNREADABLE, Unreadable, Values};
 
 /// The cold values of one client that are fetched and sent at a time.
 const COLD_PIECE_BYTES: usize = 256 << 10;
+/// A piece ends early once its replies are this many times as long.
+const MAX_PIECE_GROWTH: usize = 4;
 
-/// Stands for a bulk string with its header, so that an error can take its place. Only the last line end is in the
+/// Appends the reply of a deferred read, given the bytes of its value.
+pub(crate) type Render = Arc<dyn Fn(&Stub, &[u8], &mut Vec<u8>) + Send + Sync>;
+
+/// Stands for a whole reply or array element, so that an error can take its place. Only the last line end is in the
 /// buffer, because buffers are recycled and compacted by their bytes.
 #[derive(Clone)]
-pub struct ColdString {
-    pub(super) stub: Stub,
-    /// The result of [`ColdString::read`].
+pub struct ColdReply {
+    stub: Stub,
+    /// A deferred read with the size of its request. Without one, the reply is the value as a bulk string.
+    read: Option<(Render, usize)>,
+    /// The result of [`ColdReply::read`].
     pub(super) reply: Vec<u8>,
 }
 
-impl ColdString {
+impl ColdReply {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.stub.len() + self.read.as_ref().map_or(0, |(_, request_bytes)| *request_bytes)
+    }
+
     /// Reads the value at once, as for a script.
     pub(super) fn read(&mut self) {
-        write_value(&mut self.reply, self.stub.read().as_deref().map_err(|error| *error));
+        let mut reply = Vec::new();
+        self.write(&mut reply, self.stub.read().as_deref().map_err(|error| *error));
+        self.reply = reply;
+    }
+
+    fn write(&self, out: &mut Vec<u8>, value: Result<&[u8], Unreadable>) {
+        match (value, &self.read) {
+            (Ok(text), None) => write_bulk(out, text),
+            (Ok(bytes), Some((render, _))) => render(&self.stub, bytes, out),
+            (Err(Unreadable), _) => out.extend(format!("-{UNREADABLE}\r\n").bytes()),
+        }
+        out.truncate(out.len() - b"\r\n".len());
     }
 }
 
-fn write_value(out: &mut Vec<u8>, value: Result<&[u8], Unreadable>) {
-    match value {
-        Ok(text) => write_bulk(out, text),
-        Err(Unreadable) => out.extend(format!("-{UNREADABLE}\r\n").bytes()),
-    }
-    out.truncate(out.len() - b"\r\n".len());
-}
-
-/// Output that is due to be sent, but has cold strings. It leaves piece by piece.
+/// Output that is due to be sent, but has cold replies. It leaves piece by piece.
 pub(crate) struct ColdOutput {
     /// The next piece, with its values.
     piece: Out,
@@ -42,8 +58,13 @@ pub(crate) struct ColdOutput {
 }
 
 impl Out {
+    pub(crate) fn attach_cold(&mut self, stub: Stub, read: Option<(Render, usize)>) {
+        self.attach(Attachment::Cold(Box::new(ColdReply { stub, read, reply: Vec::new() })));
+        self.buf.extend_from_slice(b"\r\n");
+    }
+
     #[inline]
-    pub(crate) fn has_cold_strings(&self) -> bool {
+    pub(crate) fn has_cold_replies(&self) -> bool {
         self.attached.iter().any(|(_, part)| matches!(part, Attachment::Cold(_)))
     }
 }
@@ -71,38 +92,43 @@ impl ColdOutput {
             bytes += stub.len();
             bytes - stub.len() < threshold!(COLD_PIECE_BYTES)
         };
-        Some(self.cold_strings().map(|(_, stub)| stub).take_while(fits).cloned().collect())
+        Some(self.cold_replies().map(|(_, stub)| stub).take_while(fits).cloned().collect())
     }
 
     pub(crate) fn fill(&mut self, values: &Values) {
         self.is_fetching = false;
         self.piece.reserve(values.iter().map(|(stub, _)| stub.len() + super::writer::BULK_FRAME_BYTES).sum());
         self.advance_from(self.from.attached);
+        // Replies may be far longer than their values. The rest is then fetched again.
+        let max_bytes = self.piece.len() + MAX_PIECE_GROWTH * threshold!(COLD_PIECE_BYTES);
         for (_, value) in values.iter() {
-            write_value(&mut self.piece.buf, value);
+            match &self.rest.attached[self.from.attached].1 {
+                Attachment::Cold(cold) if self.piece.len() < max_bytes => cold.write(&mut self.piece.buf, value),
+                _ => break,
+            }
             self.rest.release_attachment(self.from.attached);
             self.advance_from(self.from.attached + 1);
         }
         self.piece.count();
     }
 
-    /// Returns all unsent output. Sending it blocks for each cold string.
+    /// Returns all unsent output. Sending it blocks for each cold reply.
     pub(crate) fn into_unsent(mut self) -> Out {
         self.piece.append_range(&self.rest, self.from..self.rest.end());
         self.piece
     }
 
-    /// Moves the output from attachment `index` up to the next cold string into the piece.
+    /// Moves the output from attachment `index` up to the next cold reply into the piece.
     fn advance_from(&mut self, index: usize) {
         self.from.attached = index;
-        let to = self.cold_strings().next().map_or(self.rest.end(), |(mark, _)| mark);
+        let to = self.cold_replies().next().map_or(self.rest.end(), |(mark, _)| mark);
         self.piece.take_range(&mut self.rest, std::mem::replace(&mut self.from, to)..to);
     }
 
-    fn cold_strings(&self) -> impl Iterator<Item = (Mark, &Stub)> {
+    fn cold_replies(&self) -> impl Iterator<Item = (Mark, &Stub)> {
         self.rest.attached.iter().enumerate().skip(self.from.attached).filter_map(|(attached, (bytes, part))| {
-            let Attachment::Cold(string) = part else { return None };
-            Some((Mark { bytes: *bytes, attached }, &string.stub))
+            let Attachment::Cold(cold) = part else { return None };
+            Some((Mark { bytes: *bytes, attached }, &cold.stub))
         })
     }
 }

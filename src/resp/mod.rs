@@ -23,7 +23,7 @@ pub(crate) use attachment::MAX_REPLY_BYTES;
 #[cfg(test)]
 pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
-pub(crate) use cold::ColdOutput;
+pub(crate) use cold::{ColdOutput, Render};
 pub use double::DoubleText;
 pub(crate) use output::{BLOCK_BYTES, Overflow};
 pub use output::{Mark, Out};

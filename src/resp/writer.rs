@@ -8,7 +8,6 @@
 use bytes::Bytes;
 
 use super::attachment::{Attachment, RandomDraws};
-use super::cold::ColdString;
 use super::double::DoubleText;
 use super::output::{Mark, Out};
 use crate::base::swarm::{rare_path, threshold};
@@ -201,8 +200,7 @@ impl<'a> Writer<'a> {
         rare_path!("a reply has a cold string");
         stub.count_hit();
         if self.room().is_some() {
-            self.out.attach(Attachment::Cold(Box::new(ColdString { stub: stub.clone(), reply: Vec::new() })));
-            self.out.buf.extend_from_slice(b"\r\n");
+            self.out.attach_cold(stub.clone(), None);
         }
     }
 

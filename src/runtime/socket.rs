@@ -410,7 +410,7 @@ impl Sending {
             if part.is_empty() && part.has_more() {
                 part.next_piece();
             }
-            // A cold string has cost a blocking read, so each gets a send of its own.
+            // A cold reply has cost a blocking read, so each gets a send of its own.
             if !add(&part[mem::take(&mut begun)..]) || part.has_more() || matches!(part, Attachment::Cold(_)) {
                 return;
             }

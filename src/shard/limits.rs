@@ -362,6 +362,8 @@ pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);
 
 /// The default timeout of GROUP VERIFY. It covers a running save and the digest of many gigabytes under load.
 pub const VERIFY_TIMEOUT_MS: u64 = 600_000;
+/// The timeout grows by the time in which a slow disk reads the SSD tier twice.
+pub(crate) const VERIFIED_COLD_BYTES_PER_MS: u64 = 10_000;
 
 /// The most bytes of records that one shard copies for a repair during a save. They are sent all at once.
 pub const MAX_COPIED_BYTES: usize = 64 << 20;

@@ -10,7 +10,7 @@ use super::file::PAGE_BYTES;
 use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 
-const EXTENT_BYTES: usize = 512 << 10;
+pub const EXTENT_BYTES: usize = 512 << 10;
 /// A stub has 32 bits for the number of its extent.
 const MAX_EXTENTS: usize = u32::MAX as usize;
 /// The fraction of the extents that only reclaiming may take, and their least number.
@@ -46,6 +46,8 @@ pub(super) struct Extent {
     is_draining: AtomicBool,
     /// Whether a record could not be read.
     pub is_damaged: AtomicBool,
+    /// Whether a key still refers to such a record.
+    has_loss: AtomicBool,
     buffer: Mutex<Option<Box<Buffer>>>,
 }
 
@@ -63,6 +65,8 @@ pub(crate) struct Extents {
     /// The number of draining extents, and how often that has changed.
     draining: AtomicUsize,
     drain_epoch: AtomicUsize,
+    /// The number of extents with a loss.
+    losses: AtomicUsize,
 }
 
 impl Extents {
@@ -76,6 +80,7 @@ impl Extents {
             sparse_count: 0.into(),
             draining: 0.into(),
             drain_epoch: 0.into(),
+            losses: 0.into(),
         }
     }
 
@@ -112,6 +117,7 @@ impl Extents {
         }
         if extent.weight.fetch_sub(weight, AcqRel) == weight {
             let was_draining = extent.is_draining.swap(false, Relaxed);
+            self.set_loss(extent, false);
             _ = self.free.push(number);
             if was_draining {
                 self.draining.fetch_sub(1, Relaxed);
@@ -131,6 +137,21 @@ impl Extents {
         is_draining.load(Relaxed)
     }
 
+    pub(super) fn set_loss(&self, extent: &Extent, has_loss: bool) {
+        if extent.has_loss.swap(has_loss, Relaxed) != has_loss {
+            _ = if has_loss { self.losses.fetch_add(1, Relaxed) } else { self.losses.fetch_sub(1, Relaxed) };
+        }
+    }
+
+    pub(super) fn has_losses(&self) -> bool {
+        self.losses.load(Relaxed) > 0
+    }
+
+    /// Call this when all keys are replaced, because the old ones are freed later.
+    pub(crate) fn forget_losses(&self) {
+        self.all.iter().take_while(|_| self.has_losses()).for_each(|extent| self.set_loss(extent, false));
+    }
+
     pub(crate) fn drain_epoch(&self) -> usize {
         self.drain_epoch.load(Relaxed)
     }
@@ -146,6 +167,11 @@ impl Extents {
 
     pub(crate) fn is_scarce(&self) -> bool {
         self.free.len() < SCARCE_RESERVES * self.reserve()
+    }
+
+    /// Returns whether reclaiming has fallen behind.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.free.len() < (SCARCE_RESERVES - 1) * self.reserve()
     }
 
     /// Returns a number that grows whenever enough space is wasted for another pass of reclaiming.

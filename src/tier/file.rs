@@ -7,8 +7,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::base::sys;
 use crate::base::transit::Transit;
+use crate::base::{files, sys};
 
 const FILE_NAME: &str = "basalt.tier";
 const OWNER_ONLY: u32 = 0o600;
@@ -24,22 +24,31 @@ pub(crate) struct TierFile {
     block_bytes: u64,
 }
 
+pub(super) fn explain(dir: &Path, size_bytes: u64, error: &io::Error) -> String {
+    let reason = match error.kind() {
+        ErrorKind::NotFound => "the folder does not exist. Create it".to_owned(),
+        ErrorKind::WouldBlock => "another node uses it. Give each node its own folder".to_owned(),
+        ErrorKind::StorageFull => format!("the disk lacks room for {size_bytes} bytes. Lower 'tier-size'"),
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => {
+            "its file system lacks direct I/O or preallocation. Use ext4 or XFS".to_owned()
+        }
+        _ => error.to_string(),
+    };
+    format!("'tier-dir' {} cannot be used: {reason}.", dir.display())
+}
+
+/// Checks the free space, because a failing allocation would fill the disk for a moment. An earlier file counts as free.
+pub(super) fn check_room(dir: &Path, size_bytes: u64) -> io::Result<()> {
+    let earlier_bytes = fs::symlink_metadata(dir.join(FILE_NAME)).map_or(0, |file| file.len());
+    let is_short =
+        sys::free_disk_bytes(&File::open(dir.join("."))?).is_some_and(|free| free + earlier_bytes < size_bytes);
+    if is_short { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+}
+
 impl TierFile {
-    pub(super) fn create(dir: &Path, size_bytes: u64) -> Result<TierFile, String> {
-        let failure = |error: io::Error| {
-            let reason = match error.kind() {
-                ErrorKind::NotFound => "the folder does not exist. Create it".to_owned(),
-                ErrorKind::WouldBlock => "another node uses it. Give each node its own folder".to_owned(),
-                ErrorKind::StorageFull => format!("the disk lacks room for {size_bytes} bytes. Lower 'tier-size'"),
-                ErrorKind::InvalidInput | ErrorKind::Unsupported => {
-                    "its file system lacks direct I/O or preallocation. Use ext4 or XFS".to_owned()
-                }
-                _ => error.to_string(),
-            };
-            format!("'tier-dir' {} cannot be used: {reason}.", dir.display())
-        };
-        let mut file = dir.canonicalize().and_then(|dir| TierFile::lock(dir.join(FILE_NAME))).map_err(failure)?;
-        file.prepare(size_bytes).inspect_err(|_| file.remove()).map_err(failure)?;
+    pub(super) fn create(dir: &Path, size_bytes: u64) -> io::Result<TierFile> {
+        let mut file = TierFile::lock(dir.canonicalize()?.join(FILE_NAME))?;
+        file.prepare(size_bytes).inspect_err(|_| file.remove())?;
         Ok(file)
     }
 
@@ -47,10 +56,10 @@ impl TierFile {
         let (mut options, began) = (OpenOptions::new(), Instant::now());
         options.read(true).write(true).create(true).mode(OWNER_ONLY).custom_flags(libc::O_DIRECT | libc::O_NOFOLLOW);
         loop {
-            let file = options.open(&path)?;
-            match sys::try_lock(&file) {
-                Err(_) if began.elapsed() < LOCK_WAIT => std::thread::sleep(LOCK_WAIT / 100),
-                locked => return locked.map(|()| TierFile { file, path, block_bytes: SECTOR_BYTES as u64 }),
+            match files::open_and_lock(&options, &path)? {
+                Some(file) => return Ok(TierFile { file, path, block_bytes: SECTOR_BYTES as u64 }),
+                None if began.elapsed() < LOCK_WAIT => std::thread::sleep(LOCK_WAIT / 100),
+                None => return Err(ErrorKind::WouldBlock.into()),
             }
         }
     }
@@ -59,10 +68,6 @@ impl TierFile {
         self.file.set_permissions(Permissions::from_mode(OWNER_ONLY))?;
         // An earlier process's records would pass their checksums.
         self.file.set_len(0)?;
-        // A failing allocation would fill the disk for a moment.
-        if sys::free_disk_bytes(&self.file).is_some_and(|free| free < size_bytes) {
-            return Err(ErrorKind::StorageFull.into());
-        }
         sys::preallocate(&self.file, size_bytes)?;
         self.write(0, SECTOR_BYTES, |_| ()).or_else(|_| {
             self.block_bytes = PAGE_BYTES as u64;

@@ -14,9 +14,9 @@ use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 
 /// The full extents that may wait for the disk. Spilling pauses at this number.
-const MAX_UNWRITTEN_EXTENTS: usize = 16;
+pub const MAX_UNWRITTEN_EXTENTS: usize = 16;
 /// A disk that finishes no write for this long counts as failing, so that writers stop waiting for it.
-const WRITE_STALL_MS: u64 = 5000;
+pub const WRITE_STALL_MS: u64 = 5000;
 
 pub(crate) enum Job {
     Read(Read),

@@ -1,4 +1,4 @@
-//! The SSD tier's storage: one scratch file for the node's cold strings, without syncs or recovery.
+//! The SSD tier's storage: one scratch file for the node's cold values, without syncs or recovery.
 //!
 //! The file consists of *extents*, each written once as a whole. A [`Packer`] appends a value to an extent as a
 //! *record*, and returns its [`Stub`]. A [`Reader`] fetches records in the background. Both queue [`Job`]s, which
@@ -24,18 +24,22 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use extents::EXTENT_BYTES;
 use extents::Extents;
 use faults::Faults;
 use file::TierFile;
 pub(crate) use jobs::Job;
 use jobs::Queue;
+pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};
+pub use reader::MAX_FETCHING_BYTES;
 pub(crate) use reader::{Reader, Values};
-pub(crate) use record::{Packer, Stub, UNREADABLE, Unreadable, accepts_length};
+pub use record::{MAX_VALUE_DIVISOR, MIN_COLD_BYTES};
+pub(crate) use record::{Packer, Stub, UNREADABLE, Unreadable, accepts_length, max_value_bytes};
 use stats::Stats;
 
 use crate::base::memory;
 
-const MIN_SIZE_BYTES: u64 = 16 << 20;
+pub const MIN_SIZE_BYTES: u64 = 16 << 20;
 
 static TIER: OnceLock<Tier> = OnceLock::new();
 
@@ -51,12 +55,18 @@ pub(crate) struct Tier {
     limit_bytes: AtomicUsize,
 }
 
-/// Creates the process's tier. The error is meant for the operator.
-pub(crate) fn open(dir: &Path, size_bytes: u64) -> Result<&'static Tier, String> {
+/// Finds what would stop [`open`], as far as that is possible without creating the file.
+pub(crate) fn check(dir: &Path, size_bytes: u64) -> Result<(), String> {
     if size_bytes < MIN_SIZE_BYTES {
         return Err(format!("'tier-dir' needs a 'tier-size' of at least {}mb.", MIN_SIZE_BYTES >> 20));
     }
-    let file = TierFile::create(dir, size_bytes)?;
+    file::check_room(dir, size_bytes).map_err(|error| file::explain(dir, size_bytes, &error))
+}
+
+/// Creates the process's tier. The error is meant for the operator.
+pub(crate) fn open(dir: &Path, size_bytes: u64) -> Result<&'static Tier, String> {
+    check(dir, size_bytes)?;
+    let file = TierFile::create(dir, size_bytes).map_err(|error| file::explain(dir, size_bytes, &error))?;
     Ok(TIER.get_or_init(|| Tier {
         file,
         extents: Extents::new(size_bytes),
@@ -81,6 +91,16 @@ fn opened() -> &'static Tier {
 #[inline]
 pub(crate) fn is_behind() -> bool {
     get().is_some_and(|tier| tier.has_spillers() && tier.is_above_limit())
+}
+
+/// Returns the size of the cold values.
+pub(crate) fn value_bytes() -> usize {
+    get().map_or(0, Tier::value_bytes)
+}
+
+/// Returns whether the node has keys whose values are unreadable.
+pub(crate) fn has_lost_values() -> bool {
+    get().is_some_and(|tier| tier.extents.has_losses())
 }
 
 impl Tier {

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crossbeam_queue::SegQueue;
 use slab::Slab;
@@ -16,7 +16,7 @@ use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 
 /// The values that a shard fetches at once. Further fetches wait in their order.
-const MAX_FETCHING_BYTES: usize = 4 << 20;
+pub const MAX_FETCHING_BYTES: usize = 4 << 20;
 const MAX_RUN_BYTES: u64 = 256 << 10;
 /// A run includes a gap of up to this many times the next value's length.
 const MAX_GAP_FACTOR: usize = 3;
@@ -31,6 +31,24 @@ pub(crate) struct Values {
 }
 
 impl Values {
+    /// Fetches the values together, and blocks the thread meanwhile.
+    pub(crate) fn read(stubs: Vec<Stub>) -> Values {
+        if stubs.is_empty() {
+            return Values::default();
+        }
+        opened().stats.blocking_reads.fetch_add(stubs.len() as u64, Relaxed);
+        let thread = std::thread::current();
+        let mut reader = Reader::new(move || thread.unpark());
+        reader.fetch((), stubs);
+        loop {
+            if let Some(((), values)) = reader.next_done() {
+                values.report_damage();
+                return values;
+            }
+            std::thread::park();
+        }
+    }
+
     pub(crate) fn get(&self, index: usize) -> Result<&[u8], Unreadable> {
         let (stub, start) = &self.found[index];
         start.map(|start| &self.bytes[start..][..stub.len()]).ok_or(Unreadable)

@@ -3,18 +3,16 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tracing::error;
-
 use super::extents::{Extent, extent_bytes, position_of};
 use super::opened;
 use crate::base::checksum::StreamDigest;
+use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::{clock, sys};
 
 /// A shorter value would save too little beside its key and stub.
-const MIN_COLD_BYTES: usize = 512;
+pub const MIN_COLD_BYTES: usize = 512;
 /// A value takes at most this fraction of an extent, so that a full extent is never sparse.
-const MAX_VALUE_DIVISOR: usize = 4;
+pub const MAX_VALUE_DIVISOR: usize = 4;
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
 /// The error reply for an [`Unreadable`] value.
@@ -22,20 +20,16 @@ pub(crate) const UNREADABLE: &str = "IOERR The value cannot be read from the SSD
 
 #[inline]
 pub(crate) fn accepts_length(len: usize) -> bool {
-    (threshold!(MIN_COLD_BYTES)..=extent_bytes() / MAX_VALUE_DIVISOR).contains(&len)
+    (threshold!(MIN_COLD_BYTES)..=max_value_bytes()).contains(&len)
+}
+
+pub(crate) fn max_value_bytes() -> usize {
+    extent_bytes() / MAX_VALUE_DIVISOR
 }
 
 /// Error: two reads of a record have failed or returned damaged bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unreadable;
-
-impl Unreadable {
-    /// Ends the process, for a caller that could only continue with a wrong value.
-    pub(crate) fn stop_node(self) -> ! {
-        error!("A value cannot be read from {}, so the node stops. Check that disk.", opened().file.path().display());
-        sys::exit_immediately(1)
-    }
-}
 
 /// A counted reference to a record. It needs no alignment, so an entry stores it without padding.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,18 +37,24 @@ impl Unreadable {
 pub struct Stub {
     extent: u32,
     offset: u32,
-    len: u32,
+    /// The length of the value, and its label in the lowest byte.
+    len_and_label: u32,
 }
 
 impl Stub {
-    fn new(extent: u32, offset: u32, len: u32) -> Stub {
-        opened().extents.retain(extent, len as usize);
-        Stub { extent, offset, len }
+    fn new(extent: u32, offset: u32, len: usize, label: u8) -> Stub {
+        opened().extents.retain(extent, len);
+        Stub { extent, offset, len_and_label: (len as u32) << u8::BITS | u32::from(label) }
     }
 
     /// Returns the length of the value.
     pub(crate) fn len(&self) -> usize {
-        self.len as usize
+        (self.len_and_label >> u8::BITS) as usize
+    }
+
+    /// Returns the byte that was passed to [`Packer::pack`].
+    pub(crate) fn label(&self) -> u8 {
+        self.len_and_label as u8
     }
 
     pub(crate) fn is_in_sparse_extent(&self) -> bool {
@@ -92,10 +92,9 @@ impl Stub {
         Err(self.report_damage())
     }
 
-    /// Reads the value for a caller that cannot fail.
-    #[cold]
-    pub(crate) fn read_or_stop(&self) -> Vec<u8> {
-        self.read().unwrap_or_else(|error| error.stop_node())
+    /// Records that the node keeps the key of this unreadable value.
+    pub(crate) fn report_loss(&self) {
+        opened().extents.set_loss(self.extent(), true);
     }
 
     pub(super) fn report_damage(&self) -> Unreadable {
@@ -135,7 +134,7 @@ impl Stub {
 
 impl Clone for Stub {
     fn clone(&self) -> Stub {
-        Stub::new(self.extent, self.offset, self.len)
+        Stub::new(self.extent, self.offset, self.len(), self.label())
     }
 }
 
@@ -155,13 +154,13 @@ pub(crate) struct Packer {
 
 impl Packer {
     /// Adds a value whose length is [accepted](accepts_length). Returns `None` if no extent is free.
-    pub(crate) fn pack(&mut self, value: &[u8]) -> Option<Stub> {
+    pub(crate) fn pack(&mut self, value: &[u8], label: u8) -> Option<Stub> {
         let tier = opened();
         if let Some((full, _)) = self.open.take_if(|(_, len)| *len + value.len() + CHECKSUM_BYTES > extent_bytes()) {
             tier.queue.write(full);
         }
         let (extent, offset) = self.open.or_else(|| Some((tier.extents.take()?, 0)))?;
-        let stub = Stub::new(extent, offset as u32, value.len() as u32);
+        let stub = Stub::new(extent, offset as u32, value.len(), label);
         let mut buffer = stub.extent().buffer();
         let bytes = &mut buffer.as_mut()?.bytes;
         bytes.extend_from_slice(value);

@@ -49,7 +49,7 @@ impl Tier {
         self.stats.spilled_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(crate) fn value_bytes(&self) -> usize {
+    pub(super) fn value_bytes(&self) -> usize {
         self.stats.value_bytes.load(Relaxed) as usize
     }
 

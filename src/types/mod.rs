@@ -11,6 +11,7 @@
 pub(crate) mod bits;
 pub(crate) mod bloom;
 pub(crate) mod byte_text;
+pub(crate) mod cold;
 pub(crate) mod compressed;
 mod copy;
 pub(crate) mod dict;

@@ -49,15 +49,11 @@ pub enum Expiry {
     AtMs(u64),
 }
 
-/// Error: the key holds a different type than the command expects.
+/// Why a key's value is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WrongType;
-
-/// Why a key's string is unavailable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StringError {
+pub enum ValueError {
     WrongType,
-    /// The SSD tier has lost it.
+    /// The SSD tier has lost it, or the read is [deferred](crate::keyspace::KeyView::defer_cold_reads).
     Unreadable,
 }
 
@@ -67,11 +63,22 @@ pub enum ValueRef<'a> {
     Str(StrRef<'a>),
     /// A string that is stored compressed.
     Compressed(CompressedStr<'a>),
-    /// A string in the SSD tier.
+    /// A string or a packed collection in the SSD tier. It must be fetched before it is serialised or digested.
     Cold(&'a Stub),
     /// A small collection as packed bytes, whose format depends on the type.
     Packed(Kind, &'a [u8]),
     Object(&'a Object),
+}
+
+impl ValueRef<'_> {
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            ValueRef::Str(_) | ValueRef::Compressed(_) => Kind::String,
+            ValueRef::Cold(stub) => stub.kind(),
+            ValueRef::Packed(kind, _) => kind,
+            ValueRef::Object(object) => object.kind(),
+        }
+    }
 }
 
 impl<'a> From<StrRef<'a>> for ValueRef<'a> {

@@ -57,6 +57,123 @@ fn is_cold(conn: &mut Conn, key: usize) -> bool {
     conn.ok(&format!("MEMORY USAGE {key}")).int() < 100
 }
 
+fn spill_all(conn: &mut Conn, values: u64) {
+    conn.ok("CONFIG SET maxmemory 1");
+    wait_until("all is spilled", || info_number(conn, "tier_values") >= values);
+    conn.ok(&format!("CONFIG SET maxmemory {MAXMEMORY}"));
+}
+
+fn damage_first_record(node: &Node) {
+    let file = OpenOptions::new().write(true).open(node.server().dir().join("basalt.tier")).unwrap();
+    file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
+}
+
+/// Returns the command that creates a packed hash, or a document for an odd key, of about 2.5 KB.
+fn collection(key: usize) -> String {
+    let fields = (0..40).map(|field| (field, format!("v{key:060}")));
+    if key.is_multiple_of(2) {
+        fields.fold(format!("HSET {key}"), |line, (field, value)| format!("{line} f{field} {value}"))
+    } else {
+        let members: String = fields.map(|(field, value)| format!(r#""f{field}":"{value}","#)).collect();
+        format!(r#"JSON.SET {key} $ {{{members}"n":[1]}}"#)
+    }
+}
+
+fn run_for_keys(conn: &mut Conn, line: impl Fn(usize) -> String) -> Vec<Reply> {
+    for_keys(conn, KEYS, |key, out| encode_into(out, &Vec::from_iter(line(key).split(' '))))
+}
+
+#[test]
+fn cold_values_of_each_type_give_the_same_replies_and_most_reads_block_no_shard() {
+    const DEFERRED: &str = "HGET 0 f1|HMGET 0 f2 x f3|HGETALL 0|HLEN 0|HSCAN 0 0 MATCH f1*|HTTL 0 FIELDS 1 f1|\
+        JSON.GET 1|JSON.GET 1 $.n $.f2|JSON.GET 1 .none|JSON.OBJKEYS 1|JSON.RESP 1|JSON.SET 1 $ 7|JSON.SET 1 $ 7 NX|\
+        GETRANGE 2 5 9|BITCOUNT 2|GETBIT 2 3|DIGEST 2|DUMP 0|DUMP 1|DUMP 2|TYPE 0|TYPE 1|OBJECT ENCODING 0|\
+        OBJECT ENCODING 1|GET 0|STRLEN 1|MGET 0 1 2|HGET 1 f|JSON.GET 2|LLEN 0|RENAME 0 other|MOVE 1 1|SET 0 x";
+    const BLOCKING: &str = "HSET 0 f1 x|HDEL 0 f1 none|HINCRBY 0 n 2|HEXPIREAT 0 4000000000 FIELDS 1 f1|\
+        HGETDEL 0 FIELDS 1 f1|JSON.ARRAPPEND 1 $.n 2|JSON.MGET 1 0 1 none $.n|JSON.MSET 1 $.n 1 1 $.f1 2|JSON.DEL 1 $.n|\
+        JSON.DEBUG MEMORY 1|COPY 0 other|COPY 1 other|SORT names GET *->f1 GET *|DEBUG DIGEST-VALUE 0 1 2|\
+        EVAL return(#redis.call('HRANDFIELD',0,-99999)) 0|EVAL return(redis.call('HGETALL',0)) 0";
+    let (plain, node) = (Node::start(Kind::Basalt(1), &[]), start(3, &[("tier-collections", "yes")]));
+    let (mut expected, mut conn) = (plain.conn(), node.conn());
+    let ask = |conn: &mut Conn, line: &str| conn.argv(&Vec::from_iter(line.split(' ')));
+    for (lines, hello) in [(DEFERRED, "HELLO 2"), (DEFERRED, "HELLO 3"), (BLOCKING, "HELLO 2")] {
+        for line in lines.split('|') {
+            for conn in [&mut expected, &mut conn] {
+                let setup = [hello, "FLUSHALL SYNC", &collection(0), &collection(1), "RPUSH names 0 1 2"];
+                assert!(setup.iter().all(|line| !ask(conn, line).is_error()) && set(conn, [2]) == 0);
+            }
+            spill_all(&mut conn, 3);
+            // These push the three values out of the open extents.
+            conn.ok("SELECT 5");
+            assert_eq!(set(&mut conn, 0..600), 0);
+            spill_all(&mut conn, 603);
+            ["FLUSHDB SYNC", "SELECT 0"].iter().for_each(|line| drop(conn.ok(line)));
+            let blocked = info_number(&mut conn, "tier_blocking_reads");
+            assert_eq!(ask(&mut conn, line), ask(&mut expected, line), "{line}");
+            assert!(lines == BLOCKING || info_number(&mut conn, "tier_blocking_reads") == blocked, "{line}");
+            assert_eq!(conn.ok("DEBUG DIGEST"), expected.ok("DEBUG DIGEST"), "{line}");
+        }
+    }
+}
+
+#[test]
+fn collections_move_on_request_and_survive_edits_a_sync_and_a_restart() {
+    let (plain, mut node) = (Node::start(Kind::Basalt(1), &[]), start(2, &[("tier-collections", "yes")]));
+    let (mut expected, mut conn) = (plain.conn(), node.conn());
+    node.set("tier-collections", "no");
+    assert!(run_for_keys(&mut conn, collection).iter().any(Reply::is_error));
+    assert_eq!(info_number(&mut conn, "tier_values"), 0);
+    conn.ok("FLUSHALL SYNC");
+    node.set("tier-collections", "yes");
+    assert!(run_for_keys(&mut conn, collection) == run_for_keys(&mut expected, collection));
+    for lines in [["HSET # f1 x", "JSON.ARRAPPEND # $.n 2"], ["HGETALL #", "JSON.GET #"]] {
+        let line = |key: usize| lines[key % 2].replace('#', &key.to_string());
+        assert!(run_for_keys(&mut conn, line) == run_for_keys(&mut expected, line));
+    }
+    assert_eq!(conn.ok("INFO keysizes"), expected.ok("INFO keysizes"));
+    conn.ok("SAVE");
+    node.stop();
+    node.restart();
+    let replica = start(1, &[("tier-collections", "yes")]);
+    replica.replicate(node.port);
+    wait_until("the link is up", || replica.info().link_up());
+    for mut conn in [node.conn(), replica.conn()] {
+        assert_eq!(conn.ok("DEBUG DIGEST"), expected.ok("DEBUG DIGEST"));
+        wait_until("the data fits", || data_bytes(&mut conn) < MAXMEMORY);
+    }
+}
+
+#[test]
+fn a_replica_gets_a_lost_value_again() {
+    let (primary, replica) = (Node::start(Kind::Basalt(1), &[]), start(2, &[]));
+    assert_eq!(set(&mut primary.conn(), 0..KEYS / 2), 0);
+    replica.replicate(primary.port);
+    wait_until("the link is up", || replica.info().link_up());
+    damage_first_record(&replica);
+    assert_eq!(count_lost(&mut replica.conn(), 0..KEYS / 2), 1);
+    wait_until("the second sync", || primary.info().number("sync_full") == 2 && replica.info().link_up());
+    assert_eq!(count_lost(&mut replica.conn(), 0..KEYS / 2), 0);
+}
+
+#[test]
+fn a_client_that_reads_nothing_does_not_keep_the_file_full() {
+    let (node, mut conn) = filled(1, &[("tier-size", "48mb")]);
+    let mut stalled = node.conn();
+    stalled.send(&Vec::from_iter(["MGET".to_owned()].into_iter().chain((0..KEYS).map(|key| key.to_string())))).unwrap();
+    wait_until("it has run", || info_number(&mut conn, "tier_hits") > 0);
+    conn.ok("FLUSHALL SYNC");
+    assert!(set(&mut conn, 0..KEYS) > 0);
+    wait_until("it is closed", || info_number(&mut conn, "client_output_buffer_limit_disconnections") == 1);
+    conn.ok("FLUSHALL SYNC");
+    assert_eq!(set(&mut conn, 0..KEYS), 0);
+}
+
+#[test]
+fn sixty_three_shards_share_the_file() {
+    let (_node, mut conn) = filled(63, &[("maxmemory", "32mb"), ("tier-size", "200mb")]);
+    assert_eq!(set(&mut conn, KEYS..3 * KEYS) + count_lost(&mut conn, 0..3 * KEYS), 0);
+}
+
 #[test]
 fn more_data_than_memory_is_kept_on_a_slow_disk_with_bad_reads() {
     for (shards, driver, policy) in [(1, "auto", "noeviction"), (4, "epoll", "allkeys-lru")] {
@@ -247,10 +364,12 @@ fn a_full_or_failing_disk_leads_to_oom_or_eviction() {
 #[test]
 fn a_damaged_record_is_never_served_or_saved() {
     let (node, mut conn) = filled(2, &[]);
-    let file = OpenOptions::new().write(true).open(node.server().dir().join("basalt.tier")).unwrap();
-    file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
+    damage_first_record(&node);
     let key = (0..KEYS).find(|key| count_lost(&mut conn, *key..key + 1) == 1).unwrap();
-    for line in ["GET #", "APPEND # x", "GETRANGE # 0 1", "COPY # b", "DUMP #", "EVAL return(redis.call('GET',#)) 0"] {
+    conn.ok(&format!("RPUSH names {key}"));
+    let lines = "GET #|APPEND # x|GETRANGE # 0 1|COPY # b|DUMP #|EVAL return(redis.call('GET',#)) 0|SORT names GET *|\
+        SORT names BY *|MIGRATE 127.0.0.1 1 # 0 10|DEBUG DIGEST|DEBUG DIGEST-VALUE #";
+    for line in lines.split('|') {
         assert!(conn.cmd(&line.replace('#', &key.to_string())).text().starts_with("IOERR"), "{line}");
     }
     assert!(conn.cmd("SAVE").is_error());

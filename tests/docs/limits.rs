@@ -15,6 +15,7 @@ use basalt::rdb::pieces;
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
+use basalt::tier;
 use basalt::tracking;
 
 /// Formats a size in bytes, KiB or MiB.
@@ -54,6 +55,7 @@ pub(crate) fn of_a_node() -> String {
         ("Clients", clients()),
         ("Commands and scripts", commands_and_scripts()),
         ("Replication and persistence", replication_and_persistence()),
+        ("The SSD tier", ssd_tier()),
         ("Groups", groups()),
         ("A cluster of groups", group_cluster()),
         ("The cluster bus", cluster_bus()),
@@ -388,6 +390,35 @@ fn replication_and_persistence() -> Table {
             "keys with an expiry that clients wrote to a writable replica, per shard",
             shard::MAX_OWN_EXPIRIES,
             "Further keys are not removed when they expire, but only when a client writes to them.",
+        )
+}
+
+fn ssd_tier() -> Table {
+    Table::new()
+        .row(
+            "a value that can move to the disk",
+            format!("{} to {}", bytes(tier::MIN_COLD_BYTES), bytes(tier::EXTENT_BYTES / tier::MAX_VALUE_DIVISOR)),
+            "A shorter or longer value stays in memory.",
+        )
+        .row(
+            "the file",
+            format!("`tier-size`, at least {}", bytes(tier::MIN_SIZE_BYTES as usize)),
+            "The node [evicts or answers `OOM`](tier.md#when-the-disk-is-full-or-fails) at `maxmemory`.",
+        )
+        .row(
+            "values that wait to be written",
+            bytes(tier::MAX_UNWRITTEN_EXTENTS * tier::EXTENT_BYTES),
+            "Further values stay in memory. At `maxmemory`, clients that write [wait](waiting-writers.md).",
+        )
+        .row(
+            "time in which the disk finishes no write",
+            format!("{} s", tier::WRITE_STALL_MS / 1000),
+            "The tier counts as failing, and writers stop waiting for it.",
+        )
+        .row(
+            "cold values that one shard reads at once",
+            bytes(tier::MAX_FETCHING_BYTES),
+            "Further reads wait in their order.",
         )
 }
 

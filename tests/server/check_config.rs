@@ -133,3 +133,18 @@ fn a_console_without_a_port_gets_a_warning() {
     let (_, report) = check(&[], &["--metrics-console", "yes", "--metrics-port", "9121"]);
     assert_lines_begin(&report, &["The configuration is valid"]);
 }
+
+#[test]
+fn the_tier_is_checked_without_creating_its_file() {
+    for (file, reason) in [
+        ("tier-size 16mb\n", "needs a 'tier-dir'"),
+        ("tier-dir .\n", "at least 16mb"),
+        ("tier-dir none\ntier-size 16mb\n", "does not exist"),
+        ("tier-dir .\ntier-size 999999gb\n", "lacks room"),
+    ] {
+        let (code, report) = check(&[("a.conf", file)], &["a.conf"]);
+        assert!(code == 1 && report[0].starts_with("error: a.conf:1: ") && report[0].contains(reason), "{report:#?}");
+    }
+    let (_, report) = check(&[], &["--tier-dir", ".", "--tier-size", "16mb", "--maxmemory", "0"]);
+    assert_lines_begin(&report, &["warning: command line:1: The tier stays empty", "The configuration is valid"]);
+}

@@ -1,5 +1,6 @@
 //! Command lines as people write them for redis-server, the program's other names, and its environment.
 
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
@@ -36,6 +37,17 @@ fn an_empty_first_argument_is_no_file() {
     let args = ["", "--port", "{port}", "--bind", "127.0.0.1", "--dir", "{dir}"];
     let server = Launch::basalt().bare().args(&args).start();
     assert_eq!(info_field(&mut server.conn(), "config_file").unwrap(), "");
+}
+
+#[test]
+fn a_failed_start_removes_the_tiers_file() {
+    let (folder, taken) = (TempDir::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dir, port) = (folder.path().to_str().unwrap(), taken.local_addr().unwrap().port().to_string());
+    // The metrics port is opened after the tier.
+    let args = ["--tier-dir", dir, "--tier-size", "16mb", "--metrics-port", &port];
+    let (status, said) = Launch::basalt().args(&args).run();
+    assert!(status.code() == Some(1) && said.contains(&format!("Failed listening on port {port}")), "{said}");
+    assert!(!folder.path().join("basalt.tier").exists());
 }
 
 fn link(folder: &TempDir, name: &str) -> PathBuf {

@@ -31,7 +31,7 @@ use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::tier::{Stub, Values};
 use crate::types::Object;
 use crate::types::numbers::parse_u64;
-use crate::types::value::{StrRef, ValueRef};
+use crate::types::value::ValueRef;
 
 /// The amount of unsent output at which the snapshot waits for the target.
 const WINDOW_BYTES: usize = 512 << 10;
@@ -173,9 +173,9 @@ impl Part {
     /// Completes the part. A key whose value is unreadable stays cold, and fails the migration.
     pub(crate) fn add_cold_values(&mut self, values: &Values) {
         let contents = &mut self.contents;
-        for (cold, (_, text)) in std::mem::take(&mut contents.cold).into_iter().zip(values.iter()) {
+        for (cold, (stub, bytes)) in std::mem::take(&mut contents.cold).into_iter().zip(values.iter()) {
             let ColdKey { db, ref key, expire_at_ms, access, .. } = cold;
-            match text.map(|text| ValueRef::Str(StrRef::Inline(text))) {
+            match bytes.map(|bytes| stub.value_ref(bytes)) {
                 Ok(value) => contents.add(Exported { db, key, value, expire_at_ms, access }),
                 Err(_) => contents.cold.push(cold),
             }

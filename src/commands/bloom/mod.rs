@@ -15,7 +15,7 @@ pub(crate) use describe::{card, debug, info};
 
 use super::room::Room;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{KeyView, WrongType};
+use crate::keyspace::{KeyView, ValueError};
 use crate::resp::{Args, Writer};
 use crate::types::bloom::{Bloom, Refusal};
 use crate::types::value::{CollectionMut, CollectionRef};
@@ -145,19 +145,19 @@ pub(crate) fn mexists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 #[inline]
-fn filter<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k Bloom>, WrongType> {
+fn filter<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k Bloom>, ValueError> {
     match keys.collection::<Bloom>(key)? {
         Some(CollectionRef::Full(filter)) => Ok(Some(filter)),
-        Some(CollectionRef::Packed(_)) => Err(WrongType),
+        Some(CollectionRef::Packed(_)) => Err(ValueError::WrongType),
         None => Ok(None),
     }
 }
 
 #[inline]
-fn filter_for_write<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k mut Bloom>, WrongType> {
+fn filter_for_write<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k mut Bloom>, ValueError> {
     match keys.collection_for_write::<Bloom>(key)? {
         Some(CollectionMut::Full(filter)) => Ok(Some(filter)),
-        Some(CollectionMut::Packed(_)) => Err(WrongType),
+        Some(CollectionMut::Packed(_)) => Err(ValueError::WrongType),
         None => Ok(None),
     }
 }

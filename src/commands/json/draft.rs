@@ -1,10 +1,10 @@
 //! How a write command changes a document: it checks all edits first, so that an error leaves the key as it was.
 
 use super::selection::{Match, Selection, Values, cursor};
-use super::{Limits, NO_KEY, PerMatch, WRONG_KEY_TYPE, parse_path};
+use super::{Limits, NO_KEY, PerMatch, key_error, parse_path};
 use crate::commands::room::Room;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, WrongType};
+use crate::keyspace::EventClass;
 use crate::types::Growth;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Document, Edits, Json, Limit, MAX_DOCUMENT_BYTES};
@@ -59,7 +59,7 @@ impl<'k> Draft<'k> {
     /// Returns the document at `key`, if there is one.
     pub(super) fn open(ctx: &'k mut Ctx<'_>, key: &[u8], limits: Limits) -> Result<Option<Draft<'k>>, Error> {
         let room = Room::beyond(ctx, limits.request_bytes);
-        let stored = ctx.keys.collection_for_write::<Document>(key).map_err(|WrongType| WRONG_KEY_TYPE)?;
+        let stored = ctx.keys.collection_for_write::<Document>(key).map_err(key_error)?;
         let state = stored.map(|stored| match stored {
             CollectionMut::Packed(bytes) => State::Packed(bytes),
             CollectionMut::Full(document) => State::Stored(document),

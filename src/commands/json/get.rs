@@ -1,11 +1,14 @@
 //! JSON.GET, JSON.MGET and JSON.RESP, which return values.
 
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 
 use super::reply::{self, Format};
 use super::{Limits, NO_PATH, PerMatch, Selected, parse_path, path_or_root, query, read, root_of, select, utf8};
+use crate::base::transit;
 use crate::commands::{Ctx, Error, Outcome};
+use crate::keyspace::KeyView;
 use crate::resp::{Args, Writer};
+use crate::tier::Values;
 use crate::types::json::path::{self, Budget, Path};
 use crate::types::json::{Document, Json, Layout, Name, Type};
 
@@ -133,12 +136,16 @@ impl<'a> Answers<'a> {
 pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = Limits::of(&ctx.keys, args);
     let keys = || args.iter_from(1).take(args.len() - 2);
-    keys().for_each(|key| drop(read(&mut ctx.keys, key)));
+    let (cold_indices, cold) = read_all(&mut ctx.keys, keys())?;
     let path = parse_path(args.get(args.len() - 1)).ok();
     let (mut found, mut seen) = (Vec::with_capacity(keys().len()), HashSet::with_capacity(keys().len()));
     let (mut budget, mut reply_bytes, mut root_bytes) = (limits.budget(0), 0, 0);
     for key in keys() {
-        let (Some(path), Some(root)) = (&path, ctx.keys.peek_collection(key).map(root_of)) else {
+        let root = match cold_indices.get(key) {
+            Some(index) => Some(Json::Packed(cold.get(*index)?)),
+            None => ctx.keys.peek_collection(key).map(root_of),
+        };
+        let (Some(path), Some(root)) = (&path, root) else {
             found.push(None);
             continue;
         };
@@ -161,6 +168,26 @@ pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         reply::write_text(out, answer.value(), &Layout::default());
     });
     Ok(())
+}
+
+/// Counts a read of each key, and fetches the cold documents together. Returns those, and their index by key.
+fn read_all<'k>(
+    view: &mut KeyView<'_>,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> Result<(HashMap<&'k [u8], usize>, Values), Error> {
+    let (mut indices, mut stubs) = (HashMap::new(), Vec::new());
+    view.defer_cold_reads(true);
+    for key in keys {
+        if read(view, key).is_err()
+            && let Some(stub) = view.take_deferred_stub()
+            && indices.try_insert(key, stubs.len()).is_ok()
+        {
+            stubs.push(stub);
+        }
+    }
+    // The reads are copied into one buffer.
+    let fits = stubs.is_empty() || transit::may_allocate(stubs.iter().map(|stub| 2 * stub.len()).sum());
+    if fits { Ok((indices, Values::read(stubs))) } else { Err(Error::OutOfMemory) }
 }
 
 /// `JSON.RESP key [path]`

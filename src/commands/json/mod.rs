@@ -28,7 +28,7 @@ pub(crate) use set::{mset, set};
 use smallvec::SmallVec;
 
 use super::{Error, Outcome};
-use crate::keyspace::{KeyView, WrongType};
+use crate::keyspace::{KeyView, ValueError};
 use crate::resp::Args;
 use crate::types::json::path::{self, Budget, Overrun, Path, SyntaxError};
 use crate::types::json::{Document, Json, Limit, MAX_DEPTH, MAX_STORED_DEPTH, Precision};
@@ -125,9 +125,13 @@ fn root_of(document: CollectionRef<'_, Document>) -> Json<'_> {
     }
 }
 
+fn key_error(error: ValueError) -> Error {
+    if error == ValueError::WrongType { WRONG_KEY_TYPE } else { error.into() }
+}
+
 /// Returns the document at `key` for a read command.
 fn read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<Json<'k>>, Error> {
-    Ok(keys.collection::<Document>(key).map_err(|WrongType| WRONG_KEY_TYPE)?.map(root_of))
+    Ok(keys.collection::<Document>(key).map_err(key_error)?.map(root_of))
 }
 
 /// Returns the values that `path` selects.

@@ -31,7 +31,7 @@ use std::ops::Range;
 use super::options::int;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, ValueError};
 use crate::resp::{Args, Writer};
 use crate::types::Encodings;
 use crate::types::list::{List, Side, compact};
@@ -48,7 +48,7 @@ fn len_of(list: &ListRef<'_>) -> u64 {
 }
 
 /// Looks up the list at `key` for writing and returns its length, or `None` if it does not exist.
-fn len_for_write(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<u64>, WrongType> {
+fn len_for_write(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<u64>, ValueError> {
     Ok(ctx.keys.collection_for_write::<List>(key)?.map(|list| match list {
         CollectionMut::Packed(bytes) => compact::len(bytes) as u64,
         CollectionMut::Full(list) => list.len(),

@@ -8,7 +8,7 @@ use super::{Remaining, after_shrinking, len_for_write, parse_side, pop_event, wi
 use crate::commands::blocking::{TimeoutReply, deadline_from_seconds};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{CollectionMut, Kind, WrongType};
+use crate::keyspace::{CollectionMut, Kind, ValueError};
 use crate::resp::{Args, Writer};
 use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
@@ -25,7 +25,7 @@ pub(super) fn pop(
     side: Side,
     count: u64,
     mut take: impl FnMut(&mut Writer<'_>, Item<'_>),
-) -> Result<Remaining, WrongType> {
+) -> Result<Remaining, ValueError> {
     let Ctx { keys, out, .. } = ctx;
     with_scratch(|kept| match keys.collection_for_write::<List>(key)? {
         None => Ok(Remaining::Some),

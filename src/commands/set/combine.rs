@@ -3,7 +3,7 @@
 use super::{Ctx, Error, Outcome, event, found, put, read, write_member};
 use crate::commands::options::int;
 use crate::commands::room::Room;
-use crate::keyspace::{KeyView, Kind, WrongType};
+use crate::keyspace::{KeyView, Kind, ValueError};
 use crate::resp::{Args, Writer};
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
@@ -20,7 +20,7 @@ fn existing_sets<'a>(
     args: &Args<'a>,
     from: usize,
     count: usize,
-) -> Result<Vec<&'a [u8]>, WrongType> {
+) -> Result<Vec<&'a [u8]>, ValueError> {
     // Remove expired members from all sets before reading any. Otherwise a key that is named twice could be found first
     // and then deleted when its last member expires.
     args.iter_from(from).take(count).for_each(|name| keys.expire_fields(name, std::iter::empty()));
@@ -44,7 +44,7 @@ fn sets_sorted_by_size<'k>(
     args: &Args<'_>,
     from: usize,
     count: usize,
-) -> Result<Option<Vec<SetRef<'k>>>, WrongType> {
+) -> Result<Option<Vec<SetRef<'k>>>, ValueError> {
     let existing = existing_sets(keys, args, from, count)?;
     if existing.len() < count {
         return Ok(None);
@@ -219,7 +219,7 @@ struct Difference<'k> {
 }
 
 impl<'k> Difference<'k> {
-    fn new(keys: &'k mut KeyView<'_>, args: &Args<'_>, first: usize, count: usize) -> Result<Self, WrongType> {
+    fn new(keys: &'k mut KeyView<'_>, args: &Args<'_>, first: usize, count: usize) -> Result<Self, ValueError> {
         let from = args.get(first);
         let existing = existing_sets(keys, args, first, count)?;
         let mut sets = sets_at(keys, &existing).into_iter();

@@ -11,7 +11,7 @@ use crate::commands::field_options::{
 };
 use crate::commands::options::TimeForm;
 use crate::commands::{Ctx, Outcome};
-use crate::keyspace::{CollectionMut, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, KeyView, ValueError};
 use crate::resp::Args;
 use crate::types::set::{Set, SetRef};
 
@@ -21,7 +21,7 @@ pub(super) fn change_expiries<R>(
     keys: &mut KeyView<'_>,
     key: &[u8],
     change: impl FnOnce(&mut Set) -> R,
-) -> Result<Option<R>, WrongType> {
+) -> Result<Option<R>, ValueError> {
     Ok(match keys.collection_for_write::<Set>(key)? {
         None => None,
         Some(CollectionMut::Packed(bytes)) => {

@@ -26,7 +26,7 @@ pub(crate) use random::{spop, srandmember};
 use super::scan_options::{self, ScanOptions, ScanPayload};
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, ValueError};
 use crate::resp::{Args, Writer};
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
@@ -42,14 +42,14 @@ fn set_of(held: CollectionRef<'_, Set>, now_ms: u64) -> SetRef<'_> {
 
 /// Looks up the set at `key` for reading.
 #[inline]
-fn read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, WrongType> {
+fn read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, ValueError> {
     let now_ms = keys.fields_now_ms();
     Ok(keys.collection(key)?.map(|held| set_of(held, now_ms)))
 }
 
 /// Removes expired members, then looks up the set for reading. Use it for a command's first access.
 #[inline]
-fn expire_and_read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, WrongType> {
+fn expire_and_read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<SetRef<'k>>, ValueError> {
     keys.expire_fields(key, std::iter::empty());
     read(keys, key)
 }
@@ -93,7 +93,7 @@ fn add<'m>(
     limits: &Limits,
     key: &[u8],
     members: impl ExactSizeIterator<Item = &'m [u8]>,
-) -> Result<u64, WrongType> {
+) -> Result<u64, ValueError> {
     let (count, mut members) = (members.len(), members.peekable());
     let Some(&first) = members.peek() else { return Ok(0) };
     with_scratch(|room| {
@@ -137,7 +137,7 @@ fn remove<'m>(
     keys: &mut KeyView<'_>,
     key: &[u8],
     members: impl Iterator<Item = &'m [u8]>,
-) -> Result<Removed, WrongType> {
+) -> Result<Removed, ValueError> {
     let mut count = 0;
     let with_key = with_scratch(|room| match keys.collection_for_write::<Set>(key)? {
         None => Ok(false),

@@ -18,7 +18,7 @@ use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::room::Room;
-use crate::keyspace::{CollectionRef, EventClass, KeyView, StringError, ValueRef};
+use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueError, ValueRef};
 use crate::resp::{Args, Writer};
 use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
@@ -426,7 +426,7 @@ impl Query {
     ///
     /// Stops at the reply size limit. Otherwise a SORT whose GET pattern yields the same long value for many elements
     /// could take minutes.
-    fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &StringList, order: &[usize]) {
+    fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &StringList, order: &[usize]) -> Outcome {
         ctx.out.array(self.parts(order));
         let (mut value, mut key) = (StringList::default(), Vec::new());
         for index in order {
@@ -436,7 +436,7 @@ impl Query {
             }
             for get in &self.gets {
                 if ctx.out.room().is_none() {
-                    return;
+                    return Ok(());
                 }
                 match get {
                     Get::Element => ctx.out.bulk(element),
@@ -444,12 +444,13 @@ impl Query {
                     Get::Value(pattern) => {
                         value.clear();
                         pattern.write_key(element, &mut key);
-                        look_up(&mut ctx.keys, &key, pattern.field.as_deref(), &mut value);
+                        look_up(&mut ctx.keys, &key, pattern.field.as_deref(), &mut value)?;
                         write_result_item(&mut ctx.out, value.get(0));
                     }
                 }
             }
         }
+        Ok(())
     }
 
     /// Returns the list to store.
@@ -490,7 +491,7 @@ pub(crate) fn look_up_all<'a>(
     keys: &mut KeyView<'_>,
     pattern: &Pattern,
     elements: impl Iterator<Item = &'a [u8]>,
-) -> StringList {
+) -> Result<StringList, Error> {
     let (mut values, mut key) = (StringList::default(), Vec::new());
     let mut kept: HashMap<&[u8], usize> = HashMap::new();
     for element in elements {
@@ -500,23 +501,23 @@ pub(crate) fn look_up_all<'a>(
         }
         let before = values.bytes();
         pattern.write_key(element, &mut key);
-        look_up(keys, &key, pattern.field.as_deref(), &mut values);
+        look_up(keys, &key, pattern.field.as_deref(), &mut values)?;
         if values.bytes() - before >= DEDUP_MIN_BYTES {
             kept.insert(element, values.len() - 1);
         }
     }
-    values
+    Ok(values)
 }
 
 /// Looks up `key`, a name formed from a BY or GET pattern, and appends its string value or its hash `field` to
 /// `values`. Appends `None` if there is no such value.
-fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut StringList) {
+fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut StringList) -> Outcome {
     let now_ms = keys.fields_now_ms();
     match field {
         None => match keys.string(key) {
             Ok(Some(value)) => values.push(Some(super::string::bytes_of(value, &mut itoa::Buffer::new()))),
-            Err(StringError::Unreadable) => crate::tier::Unreadable.stop_node(),
-            Ok(None) | Err(StringError::WrongType) => values.push(None),
+            Err(error @ ValueError::Unreadable) => return Err(error.into()),
+            Ok(None) | Err(ValueError::WrongType) => values.push(None),
         },
         Some(field) => match keys.collection::<Hash>(key) {
             Ok(Some(CollectionRef::Packed(bytes))) => match hash::compact::get(bytes, field, now_ms) {
@@ -524,9 +525,11 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
                 None => values.push(None),
             },
             Ok(Some(CollectionRef::Full(hash))) => values.push(hash.get(field, now_ms)),
-            Ok(None) | Err(_) => values.push(None),
+            Err(error @ ValueError::Unreadable) => return Err(error.into()),
+            Ok(None) | Err(ValueError::WrongType) => values.push(None),
         },
     }
+    Ok(())
 }
 
 /// The number of elements in each command that propagates the result of SORT STORE.
@@ -602,15 +605,14 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, variant: Variant) -> Outcome {
     let mut query = Query::parse(args, variant)?;
     query.in_script = ctx.in_script;
     let elements = query.load(&mut ctx.keys, args.get(1))?;
-    let weights = query.by().map(|pattern| look_up_all(&mut ctx.keys, pattern, elements.elements()));
+    let weights = query.by().map(|pattern| look_up_all(&mut ctx.keys, pattern, elements.elements())).transpose()?;
     let order = query.order(&elements, weights.as_ref())?;
     let Some(destination) = query.store else {
-        query.look_up_and_write(ctx, &elements, &order);
-        return Ok(());
+        return query.look_up_and_write(ctx, &elements, &order);
     };
     let mut values = Vec::new();
     for pattern in query.gets() {
-        values.push(look_up_all(&mut ctx.keys, pattern, order.iter().map(|index| elements.element(*index))));
+        values.push(look_up_all(&mut ctx.keys, pattern, order.iter().map(|index| elements.element(*index)))?);
     }
     store(ctx, args.get(destination), &query.result(&elements, &order, &values))
 }

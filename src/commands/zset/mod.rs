@@ -34,14 +34,14 @@ pub(super) use remove::ranks_to_remove;
 pub(crate) use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{CollectionRef, EventClass, KeyView, WrongType};
+use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueError};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::packed::Item;
 use crate::types::zset::{Direction, Zset, ZsetRef};
 
 /// Looks up the sorted set at `key` for reading.
 #[inline]
-pub(super) fn lookup<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<ZsetRef<'k>>, WrongType> {
+pub(super) fn lookup<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<ZsetRef<'k>>, ValueError> {
     Ok(keys.collection::<Zset>(key)?.map(|held| match held {
         CollectionRef::Packed(run) => ZsetRef::Compact(run),
         CollectionRef::Full(set) => ZsetRef::Full(set),

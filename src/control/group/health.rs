@@ -27,6 +27,7 @@ pub(super) fn disk_error(env: &Env, files: &Files) -> Option<Trouble> {
         _ if files.cannot_begin_log() => Some(Trouble::LogFails),
         Some(DiskTrouble::AppendOnly | DiskTrouble::Rewrite) => Some(Trouble::LogFails),
         Some(DiskTrouble::Snapshot) => Some(Trouble::SnapshotFails),
-        None => None,
+        // Every snapshot would fail. As a replica, this member gets the values again.
+        None => crate::tier::has_lost_values().then_some(Trouble::SnapshotFails),
     }
 }

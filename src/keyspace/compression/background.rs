@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{Compressor, compress};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::entry::compressed::HEADER_BYTES;
+use crate::keyspace::hand::Hand;
 use crate::keyspace::hash::Hasher;
 use crate::keyspace::segment::Segment;
 use crate::keyspace::{KeyHash, Keyspace, StrRef};
@@ -39,9 +40,7 @@ pub enum CompressionStep {
 /// The progress of a pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pass {
-    db: usize,
-    /// The first position of the segment to visit next.
-    position: u64,
+    hand: Hand,
     /// The total length of the hot strings that were visited and left plain.
     kept_bytes: usize,
     /// The total length of the hot strings that were compressed, and the least total to compress.
@@ -121,7 +120,7 @@ impl Compressor {
             }
             if length > BLOCK_BYTES {
                 let hash = hasher.hash(entry.key());
-                self.job = Job::of(entry, pass.db, hash);
+                self.job = Job::of(entry, pass.hand.table, hash);
                 return false;
             }
             compress(entry, &mut self.stored);
@@ -192,12 +191,10 @@ impl Keyspace {
         let mut pass = compressor.pass.take().unwrap_or_else(|| compressor.begin_pass());
         let (mut visits, mut spent_bytes) = (0, 0);
         loop {
-            let Some(table) = self.tables.get_mut(pass.db) else {
+            let Some((segment, next)) = pass.hand.segment(self.tables.iter_mut()) else {
                 compressor.end_pass(&pass, now_ms);
                 break;
             };
-            let (number, last) = table.segment_at(table.clamp_position(pass.position));
-            let segment = table.segment_mut(number);
             if visits >= MAX_VISITS_PER_STEP
                 || !compressor.compress_segment(segment, &self.hasher, &mut pass, &mut spent_bytes)
             {
@@ -206,10 +203,7 @@ impl Keyspace {
             }
             compressor.age_segment(segment, &mut pass);
             visits += segment.len() + 1;
-            match table.position_after(last) {
-                Some(next) => pass.position = next,
-                None => (pass.db, pass.position) = (pass.db + 1, 0),
-            }
+            pass.hand = next;
         }
         if spent_bytes > 0 || compressor.job.is_some() {
             CompressionStep::Compressed

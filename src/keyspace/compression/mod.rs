@@ -227,10 +227,10 @@ impl Compressor {
         true
     }
 
-    /// Keeps a string from elsewhere for the running command, like a decompressed one.
-    pub(super) fn keep(&mut self, text: Vec<u8>) -> StrRef<'_> {
-        self.long = text.into();
-        StrRef::Shared(&self.long)
+    /// Keeps a value from the tier for the running command, like a decompressed one.
+    pub(super) fn keep(&mut self, bytes: Vec<u8>) -> &Bytes {
+        self.long = bytes.into();
+        &self.long
     }
 
     /// Decompresses at least `range` of a compressed entry. Returns those bytes and the range's position in them.

@@ -1,14 +1,15 @@
-//! Cold entries, which hold the stub of a string in the SSD tier, and the counts of reads that choose them.
+//! Cold entries, which hold the stub of a value in the SSD tier, and the counts of reads that choose them.
 //!
 //! Invariants
 //! - Making an entry cold or warm keeps its key, expiry, access clock and snapshot mark.
 
 use super::encoding::{Encoding, StoredValue};
 use super::{Entry, MODIFIED_IN_PLACE_BIT};
-use crate::keyspace::{NewStr, StrRef, ValueRef};
+use crate::keyspace::{Kind, NewStr, StrRef, ValueRef};
 use crate::tier::{self, Packer, Stub};
+use crate::types::cold;
 
-/// Header flag of a string in memory that was used since [`Entry::forget_reads`].
+/// Header flag of a value in memory that was used since [`Entry::forget_reads`].
 const READ_BIT: u32 = 1 << 30;
 /// A cold entry counts its reads in two bits.
 const COLD_READS_MASK: u32 = READ_BIT | MODIFIED_IN_PLACE_BIT;
@@ -16,7 +17,7 @@ const COLD_READS_MASK: u32 = READ_BIT | MODIFIED_IN_PLACE_BIT;
 impl Entry {
     #[inline]
     pub(in crate::keyspace) fn is_cold(&self) -> bool {
-        self.header_word() & Encoding::MASK == (Encoding::Cold as u32) << Encoding::SHIFT
+        Encoding::is_cold(self.header_word())
     }
 
     #[inline]
@@ -25,13 +26,14 @@ impl Entry {
         self.is_cold().then(|| unsafe { &*self.block().add(self.shape().value_at).cast::<Stub>() })
     }
 
-    /// Returns the length of a string that may move to the tier.
+    /// Returns the length of a value that may move to the tier.
     #[inline]
-    pub(in crate::keyspace) fn spillable_len(&self) -> Option<usize> {
+    pub(in crate::keyspace) fn spillable_len(&self, takes_collections: bool) -> Option<usize> {
         let len = match self.value() {
             ValueRef::Str(StrRef::Inline(text)) => text.len(),
             ValueRef::Str(StrRef::Shared(text)) => text.len(),
             ValueRef::Compressed(text) => text.plain_len(),
+            ValueRef::Packed(kind, bytes) if takes_collections && cold::accepts_packed(kind, bytes) => bytes.len(),
             ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
                 return None;
             }
@@ -39,13 +41,14 @@ impl Entry {
         tier::accepts_length(len).then_some(len)
     }
 
-    /// Moves a [spillable](Entry::spillable_len) string to the tier. Returns whether there was room.
+    /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns whether there was room.
     pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer) -> bool {
         let stub = match self.value() {
-            ValueRef::Str(StrRef::Inline(text)) => packer.pack(text),
-            ValueRef::Str(StrRef::Shared(text)) => packer.pack(text),
-            ValueRef::Compressed(text) => text.with_plain(|text| packer.pack(text)),
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+            ValueRef::Str(StrRef::Inline(text)) => packer.pack(text, cold::STRING_LABEL),
+            ValueRef::Str(StrRef::Shared(text)) => packer.pack(text, cold::STRING_LABEL),
+            ValueRef::Compressed(text) => text.with_plain(|text| packer.pack(text, cold::STRING_LABEL)),
+            ValueRef::Packed(kind, bytes) => packer.pack(bytes, cold::label_of_packed(kind, bytes)),
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Object(_) => None,
         };
         stub.map(|stub| self.make_cold(stub)).is_some()
     }
@@ -55,10 +58,13 @@ impl Entry {
         self.exchange_for(self.with_stub(stub));
     }
 
-    /// Replaces the stub with its `text`.
-    pub(in crate::keyspace) fn make_warm(&mut self, text: &[u8]) {
+    /// Replaces the stub with its `bytes`.
+    pub(in crate::keyspace) fn make_warm(&mut self, bytes: &[u8]) {
         self.assert_not_lent();
-        self.exchange_for(self.with_value(StoredValue::of(NewStr::Copy(text))));
+        let kind = self.kind();
+        let value =
+            if kind == Kind::String { StoredValue::of(NewStr::Copy(bytes)) } else { StoredValue::Packed(kind, bytes) };
+        self.exchange_for(self.with_value(value));
         self.count_read();
     }
 
@@ -66,23 +72,22 @@ impl Entry {
     pub(in crate::keyspace) fn with_stub(&self, stub: Stub) -> Entry {
         // Both encodings have the same layout.
         let mut entry = self.with_value(StoredValue::Inline(&[0; size_of::<Stub>()]));
-        entry.set_header_word(entry.header_word() & !Encoding::MASK | (Encoding::Cold as u32) << Encoding::SHIFT);
+        entry.set_header_word(
+            entry.header_word() & !Encoding::MASK | (Encoding::cold(stub.kind()) as u32) << Encoding::SHIFT,
+        );
         stub.count_entry(1);
         // SAFETY: the value has the size of a stub, which needs no alignment.
         unsafe { entry.block().add(entry.shape().value_at).cast::<Stub>().write(stub) };
         entry
     }
 
-    /// Moves the stub out.
-    ///
     /// # Safety
     /// The entry is cold, and the caller must then overwrite the value or free the allocation.
     #[cold]
-    pub(super) unsafe fn take_stub(&mut self) -> Stub {
+    pub(super) unsafe fn drop_stub(&mut self) {
         // SAFETY: the caller guarantees that a stub is here, and is not used again.
         let stub = unsafe { self.block().add(self.shape().value_at).cast::<Stub>().read() };
         stub.count_entry(-1);
-        stub
     }
 
     /// Counts a use of an entry that is not lent. Returns true for every fourth one of a cold entry.

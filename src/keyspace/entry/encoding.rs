@@ -12,6 +12,7 @@ macro_rules! encodings {
     (
         strings { $($(#[$doc:meta])* $string:ident = $string_code:literal $(| $flagged:literal)?,)* }
         packed { $($packed:ident($packed_kind:ident) = $packed_code:literal,)* }
+        cold { $($cold:ident($cold_kind:ident) = $cold_code:literal,)* }
         objects { $($object:ident = $object_code:literal,)* }
     ) => {
         /// The value's encoding, stored from bit 24 of the first header word.
@@ -19,11 +20,12 @@ macro_rules! encodings {
         pub(super) enum Encoding {
             $($(#[$doc])* $string = $string_code,)*
             $($packed = $packed_code,)*
+            $($cold = $cold_code,)*
             $($object = $object_code,)*
         }
 
         const _: () = {
-            let collection_bits = $($packed_code |)* $($object_code)|*;
+            let collection_bits = $($packed_code |)* $($cold_code |)* $($object_code)|*;
             let all_bits = $($string_code |)* collection_bits;
             assert!(all_bits <= Encoding::MASK >> Encoding::SHIFT, "a code does not fit in the header");
         };
@@ -38,7 +40,12 @@ macro_rules! encodings {
             () => { $(Encoding::$object)|* };
         }
 
-        pub(super) use {any_object, any_packed};
+        /// A pattern for every encoding that stores a stub of the SSD tier. See [`cold`](super::cold).
+        macro_rules! any_cold {
+            () => { $(Encoding::$cold)|* };
+        }
+
+        pub(super) use {any_cold, any_object, any_packed};
 
         impl Encoding {
             #[inline]
@@ -46,6 +53,7 @@ macro_rules! encodings {
                 match (word & Self::MASK) >> Self::SHIFT {
                     $($string_code $(| $flagged)? => Self::$string,)*
                     $($packed_code => Self::$packed,)*
+                    $($cold_code => Self::$cold,)*
                     $($object_code => Self::$object,)*
                     other => unreachable!("invalid value encoding {other}"),
                 }
@@ -56,6 +64,18 @@ macro_rules! encodings {
                     $(Kind::$packed_kind => Self::$packed,)*
                     never_packed!() => unreachable!("a {} has no packed encoding", kind.name()),
                 }
+            }
+
+            pub(super) fn cold(kind: Kind) -> Self {
+                match kind {
+                    $(Kind::$cold_kind => Self::$cold,)*
+                    _ => unreachable!("a {} is never cold", kind.name()),
+                }
+            }
+
+            #[inline]
+            pub(super) fn is_cold(word: u32) -> bool {
+                $((word & Self::MASK) >> Self::SHIFT == $cold_code)||*
             }
 
             pub(super) fn unpacked(kind: Kind) -> Self {
@@ -70,6 +90,7 @@ macro_rules! encodings {
                 match self {
                     $(Self::$string)|* => Kind::String,
                     $(Self::$packed => Kind::$packed_kind,)*
+                    $(Self::$cold => Kind::$cold_kind,)*
                     $(Self::$object => Kind::$object,)*
                 }
             }
@@ -91,8 +112,6 @@ encodings! {
         Growing = 3 | 19,
         /// A compressed string. See [`compressed`](super::compressed).
         Compressed = 13,
-        /// A string in the SSD tier. See [`cold`](super::cold).
-        Cold = 20,
     }
     packed {
         PackedList(List) = 4,
@@ -100,6 +119,11 @@ encodings! {
         PackedZset(Zset) = 6,
         PackedHash(Hash) = 7,
         PackedJson(Json) = 15,
+    }
+    cold {
+        ColdString(String) = 20,
+        ColdHash(Hash) = 21,
+        ColdJson(Json) = 22,
     }
     objects {
         List = 8,

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::encoding::{Encoding, any_object, any_packed};
+use super::encoding::{Encoding, any_cold, any_object, any_packed};
 use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;
@@ -108,7 +108,7 @@ impl EntryLayout {
         let key_end = key_at + key_length;
         let (value_at, value_size) = match form {
             Encoding::Int => (key_end, size_of::<i64>()),
-            Encoding::Inline | Encoding::Compressed | Encoding::Cold | any_packed!() => (key_end, value_length),
+            Encoding::Inline | Encoding::Compressed | any_cold!() | any_packed!() => (key_end, value_length),
             any_object!() => (key_end, size_of::<Box<Object>>()),
             Encoding::Shared => (key_end.next_multiple_of(ALIGN), size_of::<Bytes>()),
             Encoding::Growing => (key_end.next_multiple_of(ALIGN), size_of::<BytesMut>()),

@@ -15,7 +15,7 @@
 //! | | value: inline bytes, an 8-byte integer or pointer, or an 8-aligned `Bytes` or `BytesMut` |
 //!
 //! A small collection is stored inline as packed bytes, which only its type can interpret. A large one is a pointer to
-//! an object. A [compressed] string is inline too, and so is the stub of a [cold] one.
+//! an object. A [compressed] string is inline too, and so is the stub of a [cold] value.
 //!
 //! Invariants
 //! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
-use encoding::{Encoding, StoredValue, any_object, any_packed};
+use encoding::{Encoding, StoredValue, any_cold, any_object, any_packed};
 use layout::{EntryLayout, Lengths};
 pub(super) use lent::Lent;
 
@@ -262,7 +262,7 @@ impl Entry {
                 Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
                 Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
                 Encoding::Compressed => ValueRef::Compressed(self.compressed()),
-                Encoding::Cold => ValueRef::Cold(&*value.cast()),
+                any_cold!() => ValueRef::Cold(&*value.cast()),
                 any_packed!() => ValueRef::Packed(form.kind(), inline(value)),
                 any_object!() => ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned()),
             }
@@ -282,7 +282,7 @@ impl Entry {
                 Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
             }
             Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => None,
-            Encoding::Cold | any_packed!() => None,
+            any_cold!() | any_packed!() => None,
         }
     }
 
@@ -383,7 +383,7 @@ impl Entry {
             ValueRef::Str(StrRef::Inline(text)) => Value::Str(Bytes::copy_from_slice(text)),
             ValueRef::Str(StrRef::Shared(text)) => Value::Str(text.clone()),
             ValueRef::Compressed(text) => Value::Str(text.to_vec().into()),
-            ValueRef::Cold(stub) => Value::Str(stub.read_or_stop().into()),
+            ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
             ValueRef::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
             ValueRef::Object(object) => Value::Object(Box::new(object.clone())),
         }
@@ -436,9 +436,9 @@ impl Entry {
         match Encoding::of(word) {
             Encoding::Int => "int",
             Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
-            Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed | Encoding::Cold => {
-                RAW_ENCODING_NAME
-            }
+            Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => RAW_ENCODING_NAME,
+            Encoding::ColdString | Encoding::ColdJson => RAW_ENCODING_NAME,
+            Encoding::ColdHash => "listpack",
             any_packed!() => match self.value() {
                 ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
                 ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => {
@@ -468,7 +468,7 @@ impl Entry {
         let own = unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.header_word()) {
-                Encoding::Int | Encoding::Inline | Encoding::Cold => 0,
+                Encoding::Int | Encoding::Inline | any_cold!() => 0,
                 any_packed!() => 0,
                 any_object!() => {
                     good_size(size_of::<Object>()) + (*value.cast::<*mut Object>().read_unaligned()).heap_bytes()
@@ -513,7 +513,7 @@ impl Entry {
                     self.drop_compressed();
                     StoredValue::Shared(text.into())
                 }
-                Encoding::Cold => StoredValue::Shared(self.take_stub().read_or_stop().into()),
+                any_cold!() => unreachable!("a cold value is fetched first"),
                 form @ any_packed!() => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
                     StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
@@ -665,7 +665,7 @@ impl Entry {
                     lazy_free::free_later(Box::from_raw(value.cast::<*mut Object>().read_unaligned()));
                 }
                 Encoding::Compressed => self.drop_compressed(),
-                Encoding::Cold => drop(self.take_stub()),
+                any_cold!() => self.drop_stub(),
                 Encoding::Shared => retired::release(value.cast::<Bytes>().read()),
                 Encoding::Growing => value.cast::<BytesMut>().drop_in_place(),
             }

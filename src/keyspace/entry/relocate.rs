@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::encoding::{Encoding, any_object, any_packed};
+use super::encoding::{Encoding, any_cold, any_object, any_packed};
 use super::{ADDRESS_MASK, Entry, tag_pointer};
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 use crate::types::Object;
@@ -25,7 +25,7 @@ impl Relocate for Entry {
                 Encoding::Compressed => self.relocate_tail(mover),
                 Encoding::Shared => relocate_shared(&mut *value.cast::<Bytes>(), mover),
                 Encoding::Growing => relocate_growing(&mut *value.cast::<BytesMut>(), mover),
-                Encoding::Int | Encoding::Inline | Encoding::Cold => {}
+                Encoding::Int | Encoding::Inline | any_cold!() => {}
                 any_packed!() => {}
                 any_object!() => {
                     let mut object = Box::from_raw(value.cast::<*mut Object>().read_unaligned());

@@ -1,12 +1,12 @@
-//! A snapshot's cold strings. Copies of their entries wait here, and are fetched and written in *windows*.
+//! A snapshot's cold values. Copies of their entries wait here, and are fetched and written in *windows*.
 
 use std::collections::VecDeque;
 
 use super::{Snapshot, slots};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Transit;
+use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
-use crate::keyspace::{Keyspace, StrRef, ValueRef};
 use crate::tier::{Stub, Unreadable, Values};
 
 /// The values of a window. The walk pauses while this much waits to be fetched.
@@ -61,21 +61,21 @@ impl ColdKeys {
 
 impl Snapshot {
     #[cold]
-    pub(super) fn defer_cold_string(&mut self, db: u32, entry: &Entry, stub: &Stub) {
-        rare_path!("a snapshot fetches a cold string");
+    pub(super) fn defer_cold_value(&mut self, db: u32, entry: &Entry, stub: &Stub) {
+        rare_path!("a snapshot fetches a cold value");
         let key = ColdKey { db, entry: entry.with_stub(stub.clone()), _transit: Transit::of(entry.heap_bytes()) };
         self.queued_bytes += key.bytes();
         self.cold.waiting_bytes += stub.len();
         self.cold.waiting.push_back(key);
     }
 
-    /// Writes one fetched string, and returns its length. Without one, the walk must wait.
-    pub(super) fn write_cold_string(&mut self) -> Option<usize> {
+    /// Writes one fetched value, and returns its length. Without one, the walk must wait.
+    pub(super) fn write_cold_value(&mut self) -> Option<usize> {
         self.cold.blocks_walk = self.cold.fetched.is_empty();
         let (mut window, values) = self.cold.fetched.pop_front()?;
         let key = window.keys.pop()?;
         let Ok(text) = values.get(window.keys.len()) else { unreachable!("an unreadable window is refused") };
-        let (len, value, entry) = (text.len(), ValueRef::Str(StrRef::Inline(text)), &key.entry);
+        let (len, value, entry) = (text.len(), key.entry.stub()?.value_ref(text), &key.entry);
         self.queued_bytes -= key.bytes();
         if let Some(digester) = &mut self.digester {
             digester.add_key(key.db, entry.key(), value, entry.expire_at_ms());

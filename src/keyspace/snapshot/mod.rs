@@ -309,7 +309,7 @@ impl Snapshot {
     fn write_entry(&mut self, chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         self.stats.keys += 1;
         if let Some(stub) = entry.stub() {
-            self.defer_cold_string(chunk.db, entry, stub);
+            self.defer_cold_value(chunk.db, entry, stub);
             return chunk;
         } else if let Some(digester) = &mut self.digester {
             digester.add_key(chunk.db, entry.key(), entry.value(), entry.expire_at_ms());
@@ -621,7 +621,7 @@ impl Keyspace {
                 // The step's cost is counted below.
             } else if snapshot.cold.is_full() || snapshot.cold.is_pending() && snapshot.has_walked(self.tables.len()) {
                 // Walking comes before this, so that the next window is ready for the disk.
-                let Some(bytes) = snapshot.write_cold_string() else { break };
+                let Some(bytes) = snapshot.write_cold_value() else { break };
                 spent += bytes;
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.walk_detached(&self.hasher);

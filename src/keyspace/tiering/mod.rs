@@ -1,4 +1,4 @@
-//! Decides which strings are in the SSD tier. `spilling.rs` moves them there, and `moving.rs` back or within the file.
+//! Decides which values are in the SSD tier. `spilling.rs` moves them there, and `moving.rs` back or within the file.
 //!
 //! Invariants
 //! - Tiering changes no value, so it is not logged, notifies no client and needs no key lock. It skips lent entries.
@@ -9,42 +9,23 @@ mod spilling;
 
 pub(crate) use moving::Move;
 
-use super::entry::Entry;
-use super::segment::Segment;
-use super::table::Table;
-use crate::tier::Packer;
+use super::hand::Hand;
+use crate::tier::{Packer, Stub};
 
-/// The entries and segments that one step visits, which takes about 50 µs.
+/// The entries and segments that one step visits.
 const MAX_VISITS_PER_STEP: usize = 2048;
 
 /// The tiering state of one keyspace.
 #[derive(Debug, Default)]
 pub(crate) struct Tiering {
     pub is_on: bool,
+    /// Whether packed hashes and JSON are spilled too.
+    pub takes_collections: bool,
+    /// The value for which the running command has failed, because its read is deferred.
+    pub deferred: Option<Stub>,
     /// The cold bytes that edits have brought into memory in this tick.
     pub warmed_bytes: usize,
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,
     packer: Packer,
-}
-
-/// The place of a pass over all tables.
-#[derive(Clone, Copy, Debug, Default)]
-struct Hand {
-    table: usize,
-    position: u64,
-}
-
-impl Hand {
-    /// Returns the segment at this place and the place after it, or `None` at the end.
-    fn segment<'a>(self, mut tables: impl Iterator<Item = &'a mut Table>) -> Option<(&'a mut Segment, Hand)> {
-        let table = tables.nth(self.table)?;
-        let (number, last) = table.segment_at(table.clamp_position(self.position));
-        let next = match table.position_after(last) {
-            Some(position) => Hand { position, ..self },
-            None => Hand { table: self.table + 1, position: 0 },
-        };
-        table.segment(number).iter().for_each(Entry::prefetch_header);
-        Some((table.segment_mut(number), next))
-    }
 }

@@ -1,6 +1,8 @@
-//! Moves cold strings: into memory after repeated reads, and out of sparse or damaged extents, which frees those.
+//! Moves cold values: into memory after repeated reads, and out of sparse or damaged extents, which frees those.
 //!
 //! Records do not name their keys, so a *pass* over the keyspace finds the entries of such extents.
+
+use tracing::warn;
 
 use super::{Hand, MAX_VISITS_PER_STEP};
 use crate::base::swarm::{rare_path, threshold};
@@ -35,6 +37,8 @@ pub(crate) struct Mover {
     pass_ended_ms: u64,
     /// Whether the last pass has left values behind. It is then repeated when the draining extents change.
     has_lacked_room: bool,
+    /// Whether failing writes have kept the last pass from moving values.
+    is_pass_owed: bool,
 }
 
 impl Mover {
@@ -60,7 +64,7 @@ impl Mover {
     fn has_waste(&self, tier: &Tier) -> bool {
         let has_more = self.waste_epoch != tier.extents.waste_epoch()
             || self.has_lacked_room && self.drain_epoch != tier.extents.drain_epoch();
-        has_more && tier.extents.is_scarce()
+        self.is_pass_owed || has_more && tier.extents.is_scarce()
     }
 
     fn is_batch_full(&self) -> bool {
@@ -90,7 +94,8 @@ impl Keyspace {
         let mover = &mut self.tiering.mover;
         let has_damage =
             mover.unreadable_count != tier.unreadable_count() && now_ms >= mover.pass_ended_ms + DAMAGE_PASS_MS;
-        if (has_damage || mover.has_waste(tier)) && !mover.is_in_pass() {
+        if (has_damage || mover.has_waste(tier) && tier.queue.takes_writes()) && !mover.is_in_pass() {
+            mover.is_pass_owed = false;
             (mover.waste_epoch, mover.unreadable_count) = (tier.extents.waste_epoch(), tier.unreadable_count());
             (mover.pass, mover.drain_epoch, mover.has_lacked_room) =
                 (Some(Hand::default()), tier.extents.drain_epoch(), false);
@@ -115,14 +120,14 @@ impl Keyspace {
     }
 
     /// Installs the values of a batch. Promotions take at most `room_bytes`. The key of an unreadable value is evicted
-    /// if `may_evict` and the policy allow that, and otherwise passed to `on_lost` with its database.
+    /// if `policy` is given and allows that. A key that is not `is_unclaimed` waits for a later pass.
     pub(crate) fn finish_moves(
         &mut self,
         (moves, values): (&[Move], &Values),
         mut room_bytes: usize,
-        policy: &Policy,
-        may_evict: impl Fn(KeyHash) -> bool,
-        mut on_lost: impl FnMut(usize, &[u8]),
+        are_writes_failing: bool,
+        policy: Option<&Policy>,
+        is_unclaimed: impl Fn(KeyHash) -> bool,
     ) {
         self.tiering.mover.fetching = None;
         for (&Move { db, hash, is_promotion }, (stub, value)) in moves.iter().zip(values.iter()) {
@@ -132,7 +137,8 @@ impl Keyspace {
             let entry = table.entry_mut(place);
             match value {
                 _ if entry.is_lent() || entry.stub() != Some(stub) => {}
-                Ok(text) if !is_promotion => match tiering.packer.pack(text) {
+                Ok(_) if !is_promotion && are_writes_failing => tiering.mover.is_pass_owed = true,
+                Ok(text) if !is_promotion => match tiering.packer.pack(text, stub.label()) {
                     Some(moved) => {
                         rare_path!("the tier reclaims space");
                         entry.make_cold(moved);
@@ -140,16 +146,22 @@ impl Keyspace {
                     None => tiering.mover.has_lacked_room = true,
                 },
                 Ok(text) if text.len() <= room_bytes => {
-                    rare_path!("a cold string is promoted");
+                    rare_path!("a cold value is promoted");
                     room_bytes -= text.len();
                     entry.make_warm(text);
                     tiering.spiller.note_stored(text.len());
                     self.compressor.request_pass();
                 }
-                Err(_) if may_evict(hash) && (entry.has_expiry() || !policy.kind.is_volatile()) => {
-                    self.evict_at(policy, db, place, hash);
-                }
-                Err(_) => on_lost(db, entry.key()),
+                Err(_) => match policy.filter(|policy| entry.has_expiry() || !policy.kind.is_volatile()) {
+                    Some(policy) if is_unclaimed(hash) => _ = self.evict_at(policy, db, place, hash),
+                    Some(_) => {}
+                    None => {
+                        stub.report_loss();
+                        // The log never has key names.
+                        let slot = crate::slots::cluster_slot_of(entry.key());
+                        warn!("A key in slot {slot} of database {db} cannot be read from the tier.");
+                    }
+                },
                 Ok(_) => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Spills strings by the CLOCK algorithm: a hand circles over all keys, and takes those not read since its last *lap*.
+//! Spills values by the CLOCK algorithm: a hand circles over all keys, and takes those not read since its last *lap*.
 //!
 //! Neighbours in a table thus become neighbours in the file, so a snapshot reads long runs of records.
 
@@ -8,7 +8,7 @@ use crate::keyspace::entry::Entry;
 use crate::keyspace::{Incoming, Keyspace};
 use crate::tier::{self, Tier};
 
-/// The bytes that one step spills, which takes about 0.1 ms.
+/// The bytes that one step spills.
 const MAX_BYTES_PER_STEP: usize = 256 << 10;
 /// A lap is *poor* if it finds fewer spillable bytes per key. Eviction then makes room instead.
 const MIN_BYTES_PER_VISIT: usize = 8;
@@ -27,7 +27,7 @@ struct Lap {
 #[derive(Debug, Default)]
 pub(crate) struct Spiller {
     lap: Lap,
-    /// Whether the last lap spared nearly all strings, so that this one spares none.
+    /// Whether the last lap spared nearly all values, so that this one spares none.
     takes_all: bool,
     /// The spillable bytes that were stored since the last lap began.
     stored_bytes: usize,
@@ -41,17 +41,17 @@ impl Spiller {
         self.stored_bytes += bytes;
     }
 
-    pub(in crate::keyspace) fn note_string(&mut self, len: usize) {
+    pub(in crate::keyspace) fn note_value(&mut self, len: usize) {
         self.note_stored(if tier::accepts_length(len) { len } else { 0 });
     }
 
-    /// Returns whether there are probably strings to spill.
+    /// Returns whether there are probably values to spill.
     pub(crate) fn has_candidates(&self) -> bool {
         self.stored_bytes >= self.awaited_bytes
     }
 
     /// Forgets a poor lap.
-    pub(in crate::keyspace) fn expect_candidates(&mut self) {
+    pub(crate) fn expect_candidates(&mut self) {
         self.awaited_bytes = 0;
     }
 
@@ -72,7 +72,7 @@ impl Spiller {
 impl Keyspace {
     /// Runs one step of spilling, over this keyspace and a dataset that is being loaded. Returns the bytes spilled.
     pub(crate) fn spill_some(&mut self, tier: &Tier, incoming: Option<&mut Incoming>, now_ms: u64) -> usize {
-        let Tiering { spiller, packer, .. } = &mut self.tiering;
+        let Tiering { spiller, packer, takes_collections, .. } = &mut self.tiering;
         if spiller.lap.visits == 0 {
             if spiller.has_candidates() {
                 spiller.expect_candidates();
@@ -81,7 +81,7 @@ impl Keyspace {
         }
         let loading = incoming.map(Incoming::tables_mut).unwrap_or_default();
         let (max_visits, mut bytes) = (spiller.lap.visits + MAX_VISITS_PER_STEP, 0);
-        while spiller.lap.visits < max_visits {
+        'step: while spiller.lap.visits < max_visits {
             let lap = &mut spiller.lap;
             let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
                 spiller.end_lap(now_ms);
@@ -89,21 +89,22 @@ impl Keyspace {
             };
             let mut spared_bytes = 0;
             for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
-                let Some(len) = entry.spillable_len() else { continue };
+                let Some(len) = entry.spillable_len(*takes_collections) else { continue };
                 if entry.was_read() && !spiller.takes_all {
                     spared_bytes += len;
                 } else if bytes < MAX_BYTES_PER_STEP && tier.extents.has_room() && entry.spill(packer) {
-                    rare_path!("a string is spilled");
+                    rare_path!("a value is spilled");
                     (bytes, lap.spilled_bytes) = (bytes + len, lap.spilled_bytes + len);
                 } else {
                     // The next step starts the segment again, because its entries may have moved.
-                    return bytes;
+                    break 'step;
                 }
             }
             segment.iter_mut().filter(|entry| !entry.is_lent()).for_each(Entry::forget_reads);
             lap.spared_bytes += spared_bytes;
             (lap.hand, lap.visits) = (next, lap.visits + segment.len() + 1);
         }
+        tier.count_spilled(bytes);
         bytes
     }
 }

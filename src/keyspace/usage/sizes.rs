@@ -24,7 +24,7 @@ impl Collector for KeySizes {
             ValueRef::Str(StrRef::Inline(text)) => text.len(),
             ValueRef::Str(StrRef::Shared(text)) => text.len(),
             ValueRef::Compressed(text) => text.plain_len(),
-            ValueRef::Cold(stub) => stub.len(),
+            ValueRef::Cold(stub) => stub.rounded_fields().unwrap_or(stub.len()),
             ValueRef::Packed(Kind::List, bytes) => list::compact::len(bytes),
             ValueRef::Packed(Kind::Set, bytes) => set::compact::len(bytes),
             ValueRef::Packed(Kind::Zset, bytes) => zset::compact::len(bytes),

@@ -36,12 +36,7 @@ impl KeyView<'_> {
         }
     }
 
-    pub(super) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
-        let place = self.space.tiering.is_on.then(|| self.lookup(key))??;
-        self.table().entry(place).stub()
-    }
-
-    /// Removes the key and returns its value and expiry.
+    /// Removes the key and returns its value and expiry. The value must not be cold.
     pub fn take(&mut self, key: &[u8]) -> Option<DetachedValue> {
         let place = self.lookup(key)?;
         let hash = self.hash(key);
@@ -52,7 +47,7 @@ impl KeyView<'_> {
     }
 
     /// Returns a copy of the key's value and expiry, sharing large strings. Updates neither statistics nor the access
-    /// clock.
+    /// clock. The value must not be cold.
     pub fn copy(&mut self, key: &[u8]) -> Option<DetachedValue> {
         let place = self.lookup(key)?;
         let entry = self.table().entry_mut(place);
@@ -85,6 +80,7 @@ impl KeyView<'_> {
     }
 
     fn put_collection(&mut self, key: &[u8], value: NewCollection<'_>, expire_at_ms: Option<u64>) {
+        self.note_collection(&value);
         let hash = self.hash(key);
         let entry = Entry::of_collection(hash.tag(), key, value, expire_at_ms, self.new_clock(hash));
         self.insert_entry(hash, entry);

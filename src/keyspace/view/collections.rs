@@ -6,22 +6,29 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::field_expiry::{Deadline, MAX_LAZY_EXPIRED_FIELDS};
 use crate::types::Collection;
-use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueRef, WrongType};
+use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueError, ValueRef};
 
 impl KeyView<'_> {
     /// Returns the collection at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
-    pub fn collection<T: Collection>(&mut self, key: &[u8]) -> Result<Option<CollectionRef<'_, T>>, WrongType> {
+    pub fn collection<T: Collection>(&mut self, key: &[u8]) -> Result<Option<CollectionRef<'_, T>>, ValueError> {
         let Some(place) = self.lookup_counted(key) else { return Ok(None) };
+        if self.uses_cold_collection(place, T::KIND) {
+            return Ok(Some(CollectionRef::Packed(self.cold_bytes(place)?)));
+        }
         self.touch_at(place);
         match self.table().entry(place).value() {
             ValueRef::Packed(kind, bytes) if kind == T::KIND => Ok(Some(CollectionRef::Packed(bytes))),
-            ValueRef::Object(object) => T::of(object).map(|full| Some(CollectionRef::Full(full))).ok_or(WrongType),
-            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => Err(WrongType),
+            ValueRef::Object(object) => {
+                T::of(object).map(|full| Some(CollectionRef::Full(full))).ok_or(ValueError::WrongType)
+            }
+            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => {
+                Err(ValueError::WrongType)
+            }
         }
     }
 
-    /// Borrows a collection that [`Self::collection`] has already found, for commands that read several at once.
+    /// Borrows a warm collection that [`Self::collection`] has already found, for commands that read several at once.
     /// Updates neither statistics nor the access clock.
     pub fn peek_collection<T: Collection>(&self, key: &[u8]) -> Option<CollectionRef<'_, T>> {
         let hash = self.space.hasher.hash(key);
@@ -46,12 +53,16 @@ impl KeyView<'_> {
     pub fn collection_for_write<T: Collection>(
         &mut self,
         key: &[u8],
-    ) -> Result<Option<CollectionMut<'_, T>>, WrongType> {
+    ) -> Result<Option<CollectionMut<'_, T>>, ValueError> {
         let Some(place) = self.lookup(key) else { return Ok(None) };
+        if self.uses_cold_collection(place, T::KIND) {
+            self.space.tiering.warmed_bytes += self.table().entry(place).stub().map_or(0, |stub| stub.len());
+            return Ok(Some(CollectionMut::Packed(self.cold_bytes(place)?)));
+        }
         self.touch_at(place);
         let entry = self.table().entry(place);
         if entry.kind() != T::KIND {
-            return Err(WrongType);
+            return Err(ValueError::WrongType);
         }
         if let ValueRef::Object(_) = entry.value() {
             let (table, place) = self.table_for_write(key, place);
@@ -60,11 +71,13 @@ impl KeyView<'_> {
                 .object_mut()
                 .and_then(T::of_mut)
                 .map(|full| Some(CollectionMut::Full(full)))
-                .ok_or(WrongType);
+                .ok_or(ValueError::WrongType);
         }
         match self.table().entry(place).value() {
             ValueRef::Packed(_, bytes) => Ok(Some(CollectionMut::Packed(bytes))),
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => Err(WrongType),
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => {
+                Err(ValueError::WrongType)
+            }
         }
     }
 
@@ -122,11 +135,14 @@ impl KeyView<'_> {
 
     /// Stores a packed or full collection. An existing value is replaced and its expiry kept.
     pub fn set_collection(&mut self, key: &[u8], value: NewCollection<'_>) {
-        let hash = self.hash(key);
+        let (hash, may_spill) = (self.hash(key), self.note_collection(&value));
         match self.lookup(key) {
             Some(place) => {
                 let (table, place) = self.table_for_write(key, place);
                 table.assign_collection(place, hash, value);
+                if may_spill {
+                    table.entry_mut(place).count_read();
+                }
             }
             None => {
                 let clock = self.new_clock(hash);

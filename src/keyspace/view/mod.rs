@@ -2,6 +2,7 @@
 
 mod any_type;
 mod claims;
+mod cold;
 mod collections;
 mod event_details;
 mod sampling;
@@ -19,7 +20,7 @@ use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::base::clock::Now;
-use crate::types::value::{Expiry, Kind, NewStr, StringError, ValueRef};
+use crate::types::value::{Expiry, Kind, NewStr, ValueError, ValueRef};
 
 /// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
 /// never matches.
@@ -64,6 +65,7 @@ pub struct KeyView<'a> {
     /// Whether every access must look up which keyspace holds the key. Set if the view has borrowed keys or a key was
     /// redirected to the scratch keyspace.
     is_mixed: bool,
+    defers_cold_reads: bool,
     policy: &'a Policy,
     now: Now,
     db: usize,
@@ -82,6 +84,7 @@ impl<'v> KeyView<'v> {
             borrowed: None,
             home: KeyLocation::Here,
             is_mixed: false,
+            defers_cold_reads: false,
             policy,
             now,
             db,
@@ -450,7 +453,7 @@ impl KeyView<'_> {
     /// Returns the string at `key` as writable bytes, zero-extended to at least `min_len`. Creates a missing key,
     /// copies a shared value and converts an integer to text. Growth is amortised, and the expiry is kept. A caller
     /// that modifies the bytes must call [`Self::changed`].
-    pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], StringError> {
+    pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], ValueError> {
         let place = match self.lookup(key) {
             Some(place) => place,
             None => {
@@ -462,7 +465,7 @@ impl KeyView<'_> {
             }
         };
         if self.table().entry(place).kind() != Kind::String {
-            return Err(StringError::WrongType);
+            return Err(ValueError::WrongType);
         }
         self.string_bytes_mut_at(key, place, min_len)
     }

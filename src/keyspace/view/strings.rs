@@ -8,7 +8,7 @@ use crate::keyspace::compression::{Compressor, Heat};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::table::EntryPlace;
 use crate::tier::Stub;
-use crate::types::value::{DetachedValue, Expiry, Kind, NewStr, StrRef, StringError, Value, WrongType};
+use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueError};
 
 /// A range of a string: bytes that contain it, and its position in them.
 pub struct StrPart<'a> {
@@ -26,7 +26,7 @@ pub(crate) enum StrOrStub<'a> {
 impl KeyView<'_> {
     /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, StringError> {
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, ValueError> {
         match self.lookup_counted(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
@@ -35,7 +35,7 @@ impl KeyView<'_> {
 
     /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
     #[inline]
-    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, StringError> {
+    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, ValueError> {
         match self.lookup(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
@@ -43,12 +43,12 @@ impl KeyView<'_> {
     }
 
     /// Returns the length of the string that [`Self::string`] would return, without decompressing it.
-    pub fn string_len(&mut self, key: &[u8]) -> Result<Option<usize>, WrongType> {
+    pub fn string_len(&mut self, key: &[u8]) -> Result<Option<usize>, ValueError> {
         self.lookup_counted(key).map(|place| self.string_len_at(place)).transpose()
     }
 
     /// Returns the length of the string that [`Self::string_for_write`] would return, without decompressing it.
-    pub fn string_len_for_write(&mut self, key: &[u8]) -> Result<Option<usize>, WrongType> {
+    pub fn string_len_for_write(&mut self, key: &[u8]) -> Result<Option<usize>, ValueError> {
         self.lookup(key).map(|place| self.string_len_at(place)).transpose()
     }
 
@@ -59,21 +59,23 @@ impl KeyView<'_> {
         &mut self,
         key: &[u8],
         choose: impl FnOnce(usize) -> Range<usize>,
-    ) -> Result<Option<StrPart<'_>>, StringError> {
+    ) -> Result<Option<StrPart<'_>>, ValueError> {
         let Some(place) = self.lookup_counted(key) else { return Ok(None) };
+        if self.is_cold(place, Kind::String) {
+            return self
+                .cold_bytes(place)
+                .map(|text| Some(StrPart { range: choose(text.len()), bytes: StrRef::Shared(text) }));
+        }
         let (entry, compressor) = self.read_string_entry(place)?;
         let range = choose(length_of(entry));
-        let (bytes, range) = match entry.stub() {
-            Some(stub) => (compressor.keep(read_cold(stub)?), range),
-            None if entry.is_compressed() => compressor.read(entry, range),
-            None => (entry.string(), range),
-        };
+        let (bytes, range) =
+            if entry.is_compressed() { compressor.read(entry, range) } else { (entry.string(), range) };
         Ok(Some(StrPart { bytes, range }))
     }
 
     /// Returns the string that [`Self::string`] would return, but does not wait for the tier.
     #[inline]
-    pub(crate) fn string_or_stub(&mut self, key: &[u8]) -> Result<Option<StrOrStub<'_>>, StringError> {
+    pub(crate) fn string_or_stub(&mut self, key: &[u8]) -> Result<Option<StrOrStub<'_>>, ValueError> {
         let Some(place) = self.lookup_counted(key) else { return Ok(None) };
         let (entry, compressor) = self.read_string_entry(place)?;
         Ok(Some(match entry.stub() {
@@ -82,40 +84,29 @@ impl KeyView<'_> {
         }))
     }
 
-    /// Returns what [`Self::copy`] would, but fails where that would stop the node for an unreadable value.
-    pub(crate) fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, StringError> {
-        let Some(text) = self.stub(key).map(read_cold).transpose()? else { return Ok(self.copy(key)) };
-        Ok(Some(DetachedValue {
-            value: Value::Str(text.into()),
-            raw: true,
-            expire_at_ms: self.expire_at_ms(key).flatten(),
-        }))
-    }
-
     #[inline]
-    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, StringError> {
-        let (entry, compressor) = self.read_string_entry(place)?;
-        Ok(match entry.stub() {
-            Some(stub) => compressor.keep(read_cold(stub)?),
-            None => warm_string(entry, compressor),
-        })
+    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, ValueError> {
+        if self.is_cold(place, Kind::String) {
+            return self.cold_bytes(place).map(StrRef::Shared);
+        }
+        self.read_string_entry(place).map(|(entry, compressor)| warm_string(entry, compressor))
     }
 
-    fn string_len_at(&mut self, place: EntryPlace) -> Result<usize, WrongType> {
+    fn string_len_at(&mut self, place: EntryPlace) -> Result<usize, ValueError> {
         self.touch_at(place);
         let entry = self.table().entry(place);
-        if entry.kind() == Kind::String { Ok(length_of(entry)) } else { Err(WrongType) }
+        if entry.kind() == Kind::String { Ok(length_of(entry)) } else { Err(ValueError::WrongType) }
     }
 
     /// Counts a read of the string at `place`, and returns its entry.
     #[inline]
-    fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), StringError> {
+    fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), ValueError> {
         self.touch_at(place);
         let (db, now_ms, policy, home) = (self.db, self.now.steady_ms, self.policy, self.home);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
         if entry.kind() != Kind::String {
-            return Err(StringError::WrongType);
+            return Err(ValueError::WrongType);
         }
         entry.share();
         // The owner of a borrowed key has counted the read.
@@ -135,7 +126,7 @@ impl KeyView<'_> {
     #[inline]
     pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
         if self.space.tiering.is_on {
-            self.space.tiering.spiller.note_string(value.text_len());
+            self.space.tiering.spiller.note_value(value.text_len());
         }
         if self.space.compressor.wants(value.text_len()) {
             self.set_compressible_string(key, value, expiry);
@@ -169,8 +160,8 @@ impl KeyView<'_> {
         key: &[u8],
         place: EntryPlace,
         min_len: usize,
-    ) -> Result<&mut [u8], StringError> {
-        let cold = self.table().entry(place).stub().map(read_cold).transpose()?;
+    ) -> Result<&mut [u8], ValueError> {
+        let cold = self.read_if_cold(place)?;
         let (db, place) = (self.db, self.table_for_write(key, place).1);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
@@ -179,7 +170,7 @@ impl KeyView<'_> {
             space.tiering.warmed_bytes += text.len();
         }
         if space.tiering.is_on {
-            space.tiering.spiller.note_string(min_len.max(length_of(entry)));
+            space.tiering.spiller.note_value(min_len.max(length_of(entry)));
             entry.count_read();
         }
         if space.compressor.is_on {
@@ -192,12 +183,6 @@ impl KeyView<'_> {
 #[inline]
 fn warm_string<'a>(entry: &'a Entry, compressor: &'a mut Compressor) -> StrRef<'a> {
     if entry.is_compressed() { compressor.read(entry, 0..length_of(entry)).0 } else { entry.string() }
-}
-
-#[cold]
-fn read_cold(stub: &Stub) -> Result<Vec<u8>, StringError> {
-    stub.count_hit();
-    stub.read().map_err(|_| StringError::Unreadable)
 }
 
 fn length_of(entry: &Entry) -> usize {

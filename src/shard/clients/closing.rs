@@ -3,11 +3,12 @@
 
 use std::os::fd::RawFd;
 
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::net;
 use crate::runtime::SocketId;
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
+use crate::shard::data::tier;
 use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
 use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
@@ -63,7 +64,7 @@ impl Shard {
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now.steady_ms;
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
-        let mut unfinished = Vec::new();
+        let (mut unfinished, mut stalled) = (Vec::new(), Vec::new());
         for connection in self.clients.sweep() {
             let Connection { input, client } = &*connection;
             let silent_ms =
@@ -79,6 +80,8 @@ impl Shard {
                 idle.push(client.socket);
             } else if silent_ms > HANDSHAKE_TIMEOUT_MS && io.is_handshaking(client.socket) {
                 unfinished.push(client.socket);
+            } else if tier::is_hindered_by(client, now_ms) {
+                stalled.push(client.socket);
             }
             // The time allowed above the soft output limit can run out without any event on the connection.
             if client.output.over_soft_limit.is_some() {
@@ -93,6 +96,11 @@ impl Shard {
         to_check.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));
         for socket in idle {
             info!("Closing idle client");
+            self.close(io, socket);
+        }
+        for socket in stalled {
+            warn!("Closing a client that does not read its replies, because they occupy the nearly full tier.");
+            self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
             self.close(io, socket);
         }
         for socket in unfinished {

@@ -101,7 +101,7 @@ impl Shard {
             self.clients.mark_for_flush(client);
             io.wake_within(Duration::from_millis(left_ms));
         } else if has_output && let Some(out) = self.take_output(io, client) {
-            if out.has_cold_strings() {
+            if out.has_cold_replies() {
                 client.output.cold = Some(Box::new(ColdOutput::new(out)));
             } else {
                 self.begin_send(io, client, out);

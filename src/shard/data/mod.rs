@@ -40,7 +40,7 @@ use super::pipeline::call::{Call, Route};
 use crate::base::clock::Now;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
-use crate::commands::{Ctx, Error, Flags, Outcome};
+use crate::commands::{Cost, Ctx, Error, Flags, Outcome};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
@@ -121,6 +121,7 @@ impl Data {
             tier: None,
         };
         data.configure_compression(config);
+        data.configure_tier(config);
         data
     }
 
@@ -132,6 +133,7 @@ impl Data {
         self.dialect = config.rdb_dialect.into();
         self.max_bulk_bytes = config.max_bulk_bytes();
         self.configure_compression(config);
+        self.configure_tier(config);
     }
 
     /// Sets the `maxmemory` that commands see. It is 0 on a node that does not enforce the directive, such as a replica.
@@ -144,12 +146,12 @@ impl Data {
     pub(super) fn run(
         &mut self,
         call: &Call,
-        route: Route,
+        (route, cost): (Route, Cost),
         args: &Args<'_>,
         out: Writer<'_>,
         now: Now,
     ) -> (Outcome, bool) {
-        self.limit_warming();
+        let defers_cold_reads = self.tier.is_some() && self.prepare_tier(cost);
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
@@ -165,6 +167,7 @@ impl Data {
                 blocking: call.blocks.then_some(&mut self.blocking),
                 propagation: self.propagation.begin(logs),
             };
+            ctx.keys.defer_cold_reads(defers_cold_reads);
             if call.visiting
                 && let Some(borrowed) = &mut self.borrowed
             {

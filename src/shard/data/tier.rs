@@ -11,26 +11,34 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::Data;
-use crate::base::swarm::threshold;
+use crate::base::clock::Now;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::{clock, memory};
-use crate::keyspace::{ColdWindow, Move};
-use crate::resp::Out;
+use crate::commands::{Cost, Ctx, Error};
+use crate::config::Config;
+use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
+use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
+use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Shard, ShardIo};
+use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
 
 pub(in crate::shard) const SIGNAL_TOKEN: u32 = 3;
 /// How often work that waits for the tier's writes looks again.
 pub(crate) const TIER_POLL: Duration = Duration::from_millis(1);
-/// Strings are spilled above the first percentage of `maxmemory`, and promoted below the second.
+/// Values are spilled above the first percentage of `maxmemory`, and promoted below the second.
 const SPILL_PERCENT: usize = 90;
 const PROMOTION_PERCENT: usize = 95;
 /// The swarm test lowers this, so that it spills without a `maxmemory`.
 const MAX_WARM_BYTES: usize = usize::MAX;
 /// The cold bytes that the edits of one tick may bring into memory before they must make room themselves.
 const MAX_WARMED_BYTES: usize = 4 << 20;
+
+/// How long a client with cold replies may read nothing while the file is nearly full.
+const MAX_COLD_STALL_MS: u64 = 10_000;
 
 enum Purpose {
     Reply { socket: SocketId, client_id: u64 },
@@ -45,6 +53,15 @@ pub(in crate::shard) async fn fetch(core: &Core<Shard>, stubs: Vec<Stub>) -> Opt
     let (sender, receiver) = core.tasks.oneshot();
     core.with(|shard, _| shard.data.tier.as_mut().map(|driver| driver.reader.fetch(Purpose::Task(sender), stubs)))?;
     receiver.await
+}
+
+/// Returns whether a client must be closed, because its unread replies keep a nearly full file from being reclaimed.
+pub(in crate::shard) fn is_hindered_by(client: &Client, now_ms: u64) -> bool {
+    let output = &client.output;
+    tier::get().is_some_and(|tier| tier.extents.is_nearly_full())
+        && output.sending_bytes > 0
+        && now_ms > output.sent_ms + MAX_COLD_STALL_MS
+        && (output.cold.is_some() || output.ready.has_cold_replies())
 }
 
 pub(super) struct TierDriver {
@@ -63,6 +80,45 @@ impl Data {
         let reader = Reader::new(move || raised.iter().for_each(|signal| signal.raise()));
         self.tier = Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false }));
         self.keyspace.tiering.is_on = true;
+    }
+
+    pub(super) fn configure_tier(&mut self, config: &Config) {
+        let (tiering, takes_collections) =
+            (&mut self.keyspace.tiering, config.tier_collections && tier::get().is_some());
+        if std::mem::replace(&mut tiering.takes_collections, takes_collections) != takes_collections {
+            tiering.spiller.expect_candidates();
+        }
+    }
+
+    /// Takes the stub of a read that has failed with `error` only because it is deferred. Returns it with a function that
+    /// runs the command again on the fetched value.
+    #[cold]
+    pub(in crate::shard) fn take_deferred_read(
+        &mut self,
+        error: &Error,
+        call: &Call,
+        args: &Args<'_>,
+        now: Now,
+    ) -> Option<(Stub, Render)> {
+        let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Unreadable.into())?;
+        rare_path!("a read of a cold value is deferred");
+        let (args, Call { handler, proto, .. }) = (args.to_owned(), *call);
+        let Data { max_bulk_bytes, encodings, compression, dialect, .. } = *self;
+        let render = move |stub: &Stub, bytes: &[u8], reply: &mut Vec<u8>| {
+            let (args, policy, mut out) = (args.args(), Policy::default(), Out::default());
+            let slot = slot_of(args.get(1));
+            let mut space = Keyspace::new(slot..slot + 1, 1, 0);
+            let mut keys = space.view_at(0, now, &policy);
+            keys.put(args.get(1), DetachedValue { value: stub.value(bytes.to_vec()), raw: true, expire_at_ms: None });
+            let written = out.write_reply(proto, usize::MAX, |out| {
+                handler(&mut Ctx { compression, dialect, ..Ctx::new(keys, out, max_bulk_bytes, &encodings) }, &args)
+            });
+            if written != Ok(Overflow::None) {
+                Writer::new(&mut out, proto).error(written.err().unwrap_or(Error::OutOfMemory).message());
+            }
+            out.pieces().into_iter().for_each(|piece| reply.extend_from_slice(piece));
+        };
+        Some((stub, Arc::new(render)))
     }
 
     pub(in crate::shard) fn on_tier_signal(&self) {
@@ -104,12 +160,14 @@ impl Data {
         }
     }
 
-    /// Spills between commands if short edits have loaded many values, as a block or script cannot wait for a tick.
+    /// Spills before a command if short edits have loaded many values, as a block or script cannot wait for a tick.
+    /// Returns whether the command's read of a cold value may be deferred.
     #[inline]
-    pub(super) fn limit_warming(&mut self) {
+    pub(super) fn prepare_tier(&mut self, cost: Cost) -> bool {
         if self.keyspace.tiering.warmed_bytes > MAX_WARMED_BYTES {
             self.spill_at_once();
         }
+        cost.reads_one_value() && !self.in_script
     }
 
     #[cold]
@@ -122,7 +180,6 @@ impl Data {
         {
             if tier.queue.takes_writes() {
                 let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
-                tier.count_spilled(bytes);
                 owed_bytes = owed_bytes.saturating_sub(bytes);
             } else {
                 std::thread::sleep(TIER_POLL);
@@ -137,14 +194,14 @@ impl Data {
             (driver.tier, data_bytes > threshold!(MAX_WARM_BYTES).min(limit_bytes / 100 * SPILL_PERCENT));
         tier.set_limit_bytes(limit_bytes);
         keyspace.tiering.warmed_bytes = 0;
-        if tier.queue.takes_writes() {
-            if is_short && keyspace.tiering.spiller.has_work(now_ms) && tier.extents.has_room() {
-                let bytes = keyspace.spill_some(tier, self.load.as_mut().map(|load| &mut load.incoming), now_ms);
-                tier.count_spilled(bytes);
-                memory::settle();
-                env.shared.memory.level.note_freed(bytes);
-                io.tick_again();
-            }
+        if is_short && tier.queue.takes_writes() && keyspace.tiering.spiller.has_work(now_ms) && tier.extents.has_room()
+        {
+            let bytes = keyspace.spill_some(tier, self.load.as_mut().map(|load| &mut load.incoming), now_ms);
+            memory::settle();
+            env.shared.memory.level.note_freed(bytes);
+            io.tick_again();
+        }
+        if tier.queue.takes_writes() || tier.queue.is_failing(now_ms) {
             if keyspace.reclaim_some(tier, now_ms) {
                 io.tick_again();
             }
@@ -195,14 +252,15 @@ impl Shard {
                     let room_bytes = (limit_bytes / 100 * PROMOTION_PERCENT).saturating_sub(data_bytes);
                     let evicts = self.evictor().may_evict_now();
                     let Data { keyspace, policy, importing, .. } = &mut self.data;
-                    let may_evict = |hash| evicts && super::eviction::is_evictable(&self.transactions, importing, hash);
-                    keyspace.finish_moves((&moves, &values), room_bytes, policy, may_evict, |db, key| {
-                        // The log never has key names.
-                        warn!(
-                            "A key in slot {} of database {db} cannot be read from the tier.",
-                            crate::slots::cluster_slot_of(key)
-                        );
-                    });
+                    let is_unclaimed = |hash| super::eviction::is_evictable(&self.transactions, importing, hash);
+                    let is_failing = tier::get().is_some_and(|tier| tier.queue.is_failing(self.env.now.steady_ms));
+                    keyspace.finish_moves(
+                        (&moves, &values),
+                        room_bytes,
+                        is_failing,
+                        evicts.then_some(policy),
+                        is_unclaimed,
+                    );
                 }
             }
         }

@@ -72,7 +72,8 @@ impl Shard {
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let (mut changed, may_be_slow) = (false, !self.dispatch.cost(id).is_bounded());
+        let cost = self.dispatch.cost(id);
+        let (mut changed, may_be_slow) = (false, !cost.is_bounded());
         if may_be_slow {
             self.env.set_busy_since(self.metrics.command_began());
         }
@@ -83,7 +84,7 @@ impl Shard {
             |out| {
                 refused?;
                 let outcome;
-                (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now);
+                (outcome, changed) = self.data.run(call, (self.dispatch.route(id), cost), args, out, self.env.now);
                 outcome
             },
         );
@@ -98,6 +99,10 @@ impl Shard {
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let overflow = outcome.unwrap_or_else(|error| {
+            if let Some((stub, render)) = self.data.take_deferred_read(&error, call, args, self.env.now) {
+                out.attach_cold(stub, Some((render, args.request_bytes())));
+                return Overflow::of(out.len(), max_bytes);
+            }
             if result == CallResult::Ok {
                 result = CallResult::Failed;
             }

@@ -12,7 +12,7 @@ use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
 use crate::commands::traits::CombinedFlags;
-use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
+use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next, ValueRef};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::shard::control::ControlRequest;
@@ -23,6 +23,7 @@ use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::shard::{Env, Shard};
 use crate::slots::{self, SlotMap};
+use crate::tier::{Unreadable, Values};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::numbers::parse_f64;
 
@@ -235,7 +236,7 @@ async fn value_digests(call: &TaskCall) -> Result<Out, Error> {
                 value_digest(&shard.env, &mut shard.data, database, &key)
             })
             .await;
-        digests.push(digest?);
+        digests.push(digest??);
     }
     build_reply(call.proto, |out| {
         out.array(digests.len());
@@ -251,7 +252,7 @@ async fn whole_digest(call: &TaskCall) -> Result<Out, Error> {
     let parts = call.on_all(|shard, _| database_digests(&shard.env, shard.data.keyspace())).await;
     call.unlock(lock);
     let mut databases: BTreeMap<u32, Digest> = BTreeMap::new();
-    for (database, part) in parts.iter().flatten() {
+    for (database, part) in parts.into_iter().collect::<Result<Vec<_>, _>>()?.iter().flatten() {
         databases.entry(*database).or_default().join(part);
     }
     build_reply(call.proto, |out| {
@@ -300,6 +301,9 @@ async fn populate(call: &TaskCall) -> Result<Out, Error> {
         let (numbers, prefix) = (from..count.min(from + step), prefix.clone());
         call.on_all(move |shard, _| create_keys(shard, database, numbers.clone(), &prefix, size)).await;
         call.core.tasks.turn().await;
+        while crate::tier::is_behind() {
+            call.core.tasks.sleep(crate::shard::TIER_POLL).await;
+        }
     }
     call.unlock(lock);
     call.ok()
@@ -414,24 +418,40 @@ fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> O
     ))
 }
 
-fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Digest {
+fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Result<Digest, Unreadable> {
     let mut view = data.view(database, env.now, false);
     let expires = view.expire_at_ms(key).flatten().into();
-    view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
+    Ok(match view.value(key) {
+        Some(ValueRef::Cold(stub)) => digest::value_digest(stub.value_ref(&stub.read()?), expires),
+        Some(value) => digest::value_digest(value, expires),
+        None => Digest::default(),
+    })
 }
 
 /// Returns the combined digest of this shard's keys for each non-empty database.
-fn database_digests(env: &Env, keyspace: &Keyspace) -> Vec<(u32, Digest)> {
+fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>, Unreadable> {
+    /// The keys whose cold values are in memory at once.
+    const KEYS_PER_FETCH: usize = 128;
     let mut digests = Vec::new();
     for database in 0..keyspace.databases() {
         let mut joined = Digest::default();
         let mut any = false;
         let mut cursor = 0;
         loop {
-            let next = keyspace.for_each_from(database, cursor, usize::MAX, env.now.unix_ms, |key, value, expiry| {
-                any = true;
-                joined.join(&digest::key_digest(key, value, expiry.into()));
-            });
+            let (mut cold, mut stubs) = (Vec::new(), Vec::new());
+            let next =
+                keyspace.for_each_from(database, cursor, KEYS_PER_FETCH, env.now.unix_ms, |key, value, expiry| {
+                    any = true;
+                    if let ValueRef::Cold(stub) = value {
+                        cold.push((key.to_vec(), expiry));
+                        stubs.push(stub.clone());
+                    } else {
+                        joined.join(&digest::key_digest(key, value, expiry.into()));
+                    }
+                });
+            for ((key, expiry), (stub, bytes)) in cold.into_iter().zip(Values::read(stubs).iter()) {
+                joined.join(&digest::key_digest(&key, stub.value_ref(bytes?), expiry.into()));
+            }
             match next {
                 Next::At(at) => cursor = at,
                 Next::End => break,
@@ -441,7 +461,7 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Vec<(u32, Digest)> {
             digests.push((database as u32, joined));
         }
     }
-    digests
+    Ok(digests)
 }
 
 fn table_map(env: &Env, keyspace: &Keyspace) -> String {

@@ -169,7 +169,7 @@ async fn values_of(
                 look_up_all(&mut data.view(task.database, env.now, false), &pattern, elements.elements())
             })
         });
-        answers.push(answer.await.ok_or(SHUTTING_DOWN)?);
+        answers.push(answer.await.ok_or(SHUTTING_DOWN)??);
     }
     Ok(StringList::gather(&answers, &places))
 }

@@ -81,6 +81,7 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
         TierFaults => {
             let (delay_us, reads, writes) = (rng.pick(&[0, 0, 500]), rng.pick(&[0, 1, 5]), rng.pick(&[0, 0, 20]));
             node.ok(&format!("DEBUG TIER-FAULTS {delay_us} {reads} {writes}"));
+            node.cmd(&format!("CONFIG SET tier-collections {}", one_of(rng, "yes|yes|yes|no")));
         }
         Rewrite => _ = node.cmd("BGREWRITEAOF"),
         Pause => _ = node.cmd(&format!("CLIENT PAUSE {} {}", size_up_to(rng, 40), one_of(rng, "WRITE|ALL"))),

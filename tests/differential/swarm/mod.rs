@@ -69,7 +69,7 @@ fn every_reply_is_right() {
         println!("seed {seed}: {} replies in {:.1?}", nodes.replies.load(Ordering::Relaxed), start.elapsed());
         if began.elapsed().as_secs() >= seconds {
             println!("{} seeds in {:.0?}; seeds per rare path: {reached:#?}", seed - first + 1, began.elapsed());
-            if seconds >= LONG_SECONDS && nodes.has_hooks.load(Ordering::Relaxed) {
+            if seconds >= LONG_SECONDS && !plan::always_has_tier() && nodes.has_hooks.load(Ordering::Relaxed) {
                 coverage::assert_all_reached(&reached);
             }
             return;

@@ -170,7 +170,7 @@ impl<'a> Nodes<'a> {
         ];
         lines.extend(plan.fsync.map(|policy| format!("appendonly yes\nappendfsync {policy}")));
         lines.extend(plan.eviction.map(|policy| format!("maxmemory-policy {policy}")));
-        lines.extend(plan.has_tier.then(|| "tier-dir .\ntier-size 16mb".to_owned()));
+        lines.extend(plan.has_tier.then(|| "tier-dir .\ntier-size 16mb\ntier-collections yes".to_owned()));
         lines.extend(plan.has_tls.then(|| self.pki.directives(node.port + 1)));
         match plan.topology {
             Topology::Replica if index != self.primary_index() => lines.push(self.replica_of_primary()),

@@ -222,12 +222,16 @@ impl Plan {
             plan.thresholds.push_str("RECEIVE_BYTES=4000 MIN_LOT_BYTES=1 MIN_UNREAD_BYTES=1 DEALING_PAUSE_BYTES=0 ");
             plan.thresholds.push_str("PACKING_LAG_BYTES=0 MIN_PACKED_BYTES=30 ");
         }
-        if rng.chance(3) || std::env::var_os("BASALT_SWARM_TIER").is_some() {
+        if rng.chance(3) || always_has_tier() {
             plan.has_tier = true;
             plan.disturbances.push(Disturbance::TierFaults);
             let (always, others) = TIER_THRESHOLDS.split_at(2);
             for (name, least) in [always, &half_of(rng, others)].concat() {
                 plan.thresholds += &format!("{name}={} ", least * size_up_to(rng, 16));
+            }
+            if rng.chance(2) {
+                // Most hashes and documents are short.
+                plan.thresholds.insert_str(0, "MIN_COLD_BYTES=45 ");
             }
         }
         plan
@@ -265,4 +269,9 @@ pub(super) fn one_of<'a>(rng: &mut Rng, alternatives: &'a str) -> &'a str {
 pub(super) fn size_up_to(rng: &mut Rng, max: usize) -> usize {
     let power = 1 << rng.below(max.ilog2() as usize + 1);
     (if rng.chance(2) { power - 1 + rng.below(3) } else { power + rng.below(power) }).clamp(1, max)
+}
+
+/// Such a run misses the paths that only nodes without a tier reach.
+pub(super) fn always_has_tier() -> bool {
+    std::env::var_os("BASALT_SWARM_TIER").is_some()
 }

@@ -18,6 +18,7 @@ mod risks;
 mod scripts;
 mod settings;
 mod state_file;
+mod tier;
 mod users;
 mod verify;
 pub(crate) mod writers;

@@ -7,7 +7,7 @@
 
 use super::apply::StopReason;
 use super::io::StreamDrainedCallback;
-use super::link::{Action, Event, Link};
+use super::link::{Action, Event, Link, REFUSED_PAUSE_MS};
 use super::position_state::PositionState;
 use super::stream::{Piece, Stream};
 use crate::control::ControlExecutor;
@@ -206,8 +206,19 @@ impl ControlExecutor {
         self.replica.is_stream_paused() || self.files.is_disk_lagging() || self.replica.awaits_tier
     }
 
-    /// Holds the stream of a primary or a file while the SSD tier is behind.
+    /// Holds the stream of a primary or a file while the SSD tier is behind, and syncs again if it has lost values.
     pub(in crate::control) fn follow_tier(&mut self, io: &mut ShardIo) {
+        let replica = &mut self.replica;
+        if crate::tier::has_lost_values()
+            && replica.is_streaming()
+            && replica.position_state.is_known()
+            && replica.now_ms() >= replica.next_tier_sync_ms
+        {
+            tracing::warn!("The tier has lost values, so this node synchronizes again. Check the disk of 'tier-dir'.");
+            replica.next_tier_sync_ms = replica.now_ms() + REFUSED_PAUSE_MS;
+            self.forget_position(io, PositionState::Diverged);
+            self.drive_link(io, Event::Ended(None));
+        }
         let is_behind = (self.replica.is_streaming() || self.files.is_restoring()) && crate::tier::is_behind();
         let was_behind = std::mem::replace(&mut self.replica.awaits_tier, is_behind);
         if is_behind {

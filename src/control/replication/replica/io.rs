@@ -93,6 +93,8 @@ pub(crate) struct ReplicaSide {
     pub(super) has_pending_units: bool,
     /// Whether the stream waits until the SSD tier has made room.
     pub(super) awaits_tier: bool,
+    /// The earliest time of another full sync for values that the tier has lost.
+    pub(super) next_tier_sync_ms: u64,
     /// The number of `hold_stream` calls without a matching `release_stream`. The stream is paused while it is
     /// non-zero.
     pub(super) holds: usize,
@@ -138,6 +140,7 @@ impl ReplicaSide {
             looks_for_sentinels: false,
             has_pending_units: false,
             awaits_tier: false,
+            next_tier_sync_ms: 0,
             holds: 0,
             when_drained: Vec::new(),
             when_closed: None,

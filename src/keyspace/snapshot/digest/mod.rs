@@ -84,7 +84,7 @@ impl Digester {
     }
 
     pub(super) fn add_key(&mut self, db: u32, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
-        let key = Fact::default().number(db.into()).text(key).text(values::kind_of(value).name().as_bytes());
+        let key = Fact::default().number(db.into()).text(key).text(value.kind().name().as_bytes());
         self.digest.keys += 1;
         self.add(key.expiry(expire_at_ms));
         let (key, mut cursor) = (key.text(b"value"), Cursor::default());

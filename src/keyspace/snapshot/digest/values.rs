@@ -24,14 +24,6 @@ pub(super) struct Cursor {
     document: Option<Box<(Pieces, Xxh3)>>,
 }
 
-pub(super) fn kind_of(value: ValueRef<'_>) -> Kind {
-    match value {
-        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => Kind::String,
-        ValueRef::Packed(kind, _) => kind,
-        ValueRef::Object(object) => object.kind(),
-    }
-}
-
 impl Cursor {
     /// Adds the next facts about a value. Returns whether more remain, which happens only for an object.
     pub(super) fn add_some(&mut self, to: &mut Digester, key: Fact, value: ValueRef<'_>) -> bool {
@@ -40,7 +32,7 @@ impl Cursor {
             ValueRef::Str(StrRef::Inline(bytes)) => to.add(string(key, bytes)),
             ValueRef::Str(StrRef::Shared(bytes)) => to.add(string(key, bytes)),
             ValueRef::Compressed(text) => to.add(text.with_plain(|bytes| string(key, bytes))),
-            ValueRef::Cold(stub) => to.add(string(key, &stub.read_or_stop())),
+            ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
             ValueRef::Packed(kind, bytes) => self.add_packed(to, key, kind, bytes),
             ValueRef::Object(object) => return self.add_elements(to, key, object),
         }

@@ -263,6 +263,7 @@ impl Data {
         let Some(load) = self.load.take_if(|load| load.id == id) else { return false };
         self.upkeep.discard(env, self.keyspace.adopt(load.incoming));
         self.own_expiries.clear();
+        crate::tier::get().inspect(|tier| tier.extents.forget_losses());
         install_libraries(env, load.libraries);
         true
     }

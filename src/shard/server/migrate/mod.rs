@@ -116,6 +116,7 @@ impl Transfer<'_> {
                 });
                 let batch;
                 (batch, keys) = dumped.await.ok_or(SHUTTING_DOWN)?;
+                let batch = batch?;
                 if !batch.keys.is_empty() {
                     self.send(batch, dialect).await?;
                 }
@@ -228,7 +229,7 @@ fn dump_keys(
     keys: &mut vec::IntoIter<Key>,
     replace: bool,
     dialect: Dialect,
-) -> Batch {
+) -> Result<Batch, Error> {
     let name: &[u8] = if env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
     let (compression, now_ms) = (Compression::from_directive(env.config.rdbcompression), env.now.unix_ms);
     let mut view = data.view(database, env.now, false);
@@ -236,7 +237,7 @@ fn dump_keys(
     while batch.commands.bytes() < MIGRATE_BATCH_BYTES
         && let Some(key) = keys.next()
     {
-        let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
+        let Some(taken) = view.exists(&key).then(|| view.try_copy(&key)).transpose()?.flatten() else { continue };
         // Send a relative TTL, because the target's clock may differ. 0 means no expiry.
         let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
         let payload = match dialect {
@@ -248,7 +249,7 @@ fn dump_keys(
         batch.commands.push(if replace { &words } else { &words[..4] });
         batch.keys.push(key);
     }
-    batch
+    Ok(batch)
 }
 
 fn delete_migrated(env: &Env, data: &mut Data, database: usize, keys: &[Key]) {

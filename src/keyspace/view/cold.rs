@@ -1,0 +1,98 @@
+//! A command's access to values in the SSD tier.
+
+use bytes::Bytes;
+
+use super::KeyView;
+use super::claims::KeyLocation;
+use crate::keyspace::table::EntryPlace;
+use crate::tier::Stub;
+use crate::types::cold;
+use crate::types::value::{DetachedValue, Kind, NewCollection, ValueError};
+
+impl KeyView<'_> {
+    /// Chooses whether a read of a cold value waits for the disk, or fails and leaves its stub for the caller.
+    #[inline]
+    pub(crate) fn defer_cold_reads(&mut self, defers: bool) {
+        self.defers_cold_reads = defers;
+    }
+
+    pub(crate) fn take_deferred_stub(&mut self) -> Option<Stub> {
+        self.space.tiering.deferred.take()
+    }
+
+    pub(crate) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
+        let place = self.space.tiering.is_on.then(|| self.lookup(key))??;
+        self.table().entry(place).stub()
+    }
+
+    /// Returns a copy of the key's value and expiry like [`Self::copy`], also of a cold one.
+    pub(crate) fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, ValueError> {
+        let Some(stub) = self.stub(key).cloned() else { return Ok(self.copy(key)) };
+        let value = stub.value(self.read_cold(&stub)?);
+        Ok(Some(DetachedValue { value, raw: true, expire_at_ms: self.expire_at_ms(key).flatten() }))
+    }
+
+    #[inline]
+    pub(super) fn is_cold(&mut self, place: EntryPlace, kind: Kind) -> bool {
+        self.space.tiering.is_on && self.table().entry(place).stub().is_some_and(|stub| stub.kind() == kind)
+    }
+
+    /// Counts an access to the cold value at `place`, and reads it.
+    #[cold]
+    pub(super) fn cold_bytes(&mut self, place: EntryPlace) -> Result<&Bytes, ValueError> {
+        self.touch_at(place);
+        self.count_use(place);
+        let bytes = self.read_if_cold(place)?.ok_or(ValueError::WrongType)?;
+        Ok(self.space.compressor.keep(bytes))
+    }
+
+    /// Returns whether the value at `place` is a cold collection of `kind`. Counts the use of a warm one.
+    #[inline]
+    pub(super) fn uses_cold_collection(&mut self, place: EntryPlace, kind: Kind) -> bool {
+        matches!(kind, Kind::Hash | Kind::Json) && self.space.tiering.is_on && {
+            let is_cold = self.is_cold(place, kind);
+            if !is_cold {
+                self.count_use(place);
+            }
+            is_cold
+        }
+    }
+
+    /// Reports a collection that is being stored. Returns whether it may be spilled.
+    #[inline]
+    pub(super) fn note_collection(&mut self, value: &NewCollection<'_>) -> bool {
+        let tiering = &mut self.space.tiering;
+        match value {
+            NewCollection::Packed(kind, bytes) if tiering.takes_collections && cold::accepts_packed(*kind, bytes) => {
+                tiering.spiller.note_value(bytes.len());
+                true
+            }
+            NewCollection::Packed(..) | NewCollection::Object(_) => false,
+        }
+    }
+
+    /// Reads the value at `place` if it is cold.
+    #[inline]
+    pub(super) fn read_if_cold(&mut self, place: EntryPlace) -> Result<Option<Vec<u8>>, ValueError> {
+        self.table().entry(place).stub().cloned().map(|stub| self.read_cold(&stub)).transpose()
+    }
+
+    #[cold]
+    fn read_cold(&mut self, stub: &Stub) -> Result<Vec<u8>, ValueError> {
+        stub.count_hit();
+        self.space.tiering.deferred = self.defers_cold_reads.then(|| stub.clone());
+        if self.defers_cold_reads {
+            Err(ValueError::Unreadable)
+        } else {
+            stub.read().map_err(|_| ValueError::Unreadable)
+        }
+    }
+
+    /// Counts a use of the value at `place`. The owner of a borrowed key has done that.
+    pub(super) fn count_use(&mut self, place: EntryPlace) {
+        if self.policy.touches && self.home == KeyLocation::Here {
+            let space = &mut *self.space;
+            space.tiering.mover.on_read(space.tables[self.db].entry_mut(place), self.db, &space.hasher);
+        }
+    }
+}
