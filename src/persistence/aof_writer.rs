@@ -17,7 +17,7 @@ use super::annotations::position_annotation;
 use super::aof_threads::{AofThreads, Completion, FileEnd, Job, MAX_CONCURRENT_SYNCS, Names, Outcome, Sync};
 use super::checksums::Checksum;
 use super::patch::Patch;
-use crate::base::transit::{Headroom, SMALL_BYTES};
+use crate::base::transit::{self, Headroom, SMALL_BYTES};
 use crate::config::AppendFsync;
 use crate::journal::stream::Stream;
 use crate::persistence::{Annotation, AppendOnly, Disk};
@@ -254,13 +254,14 @@ impl AofWriter {
     }
 
     /// Whether writing clients must pause, because a write or sync is taking too long or too many bytes wait to be
-    /// written.
+    /// written or synced.
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
         let is_slow = self.longest_wait() > Some(MAX_IO_TIME_BEFORE_WRITE_PAUSE);
         let is_too_much =
             unwritten > SMALL_BYTES as u64 && unwritten > MAX_PENDING_BYTES.min(Headroom::now().half() as u64);
-        is_slow || (self.follows && self.has_base && is_too_much)
+        let lacks_memory = self.failed.is_none() && !transit::may_queue(self.unsynced_bytes(stream) as usize);
+        is_slow || lacks_memory || (self.follows && self.has_base && is_too_much)
     }
 
     /// Returns the age of the oldest job in flight.
@@ -442,6 +443,8 @@ impl AofWriter {
             && match policy {
                 AppendFsync::Always => true,
                 AppendFsync::Everysec | AppendFsync::No if self.is_syncing() => false,
+                // The stream keeps these bytes in memory, and as many again may arrive during the sync.
+                _ if unsynced as usize > SMALL_BYTES && unsynced as usize > Headroom::now().half() / 2 => true,
                 AppendFsync::Everysec => self.synced_at.elapsed() >= SYNC_INTERVAL,
                 AppendFsync::No => self.synced_at.elapsed() >= LAZY_SYNC_INTERVAL || unsynced >= MAX_UNSYNCED_BYTES,
             };

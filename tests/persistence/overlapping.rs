@@ -217,6 +217,21 @@ fn a_rewrite_does_not_need_appendonly() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn unsynced_writes_stay_within_the_headroom() {
+    const HEADROOM_BYTES: u64 = 12 << 20;
+    for policy in ["everysec", "no"] {
+        let node = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("appendfsync", policy)]);
+        let (mut conn, value) = (node.conn(), "v".repeat(4000));
+        conn.ok(&format!("DEBUG SHORT-MEMORY 0 {HEADROOM_BYTES}"));
+        for _ in 0..500 {
+            assert!((0..20).all(|_| !conn.argv(&["SET", "a", &value]).is_error()));
+            assert!(info_number(&mut conn, "mem_aof_buffer") < 2 * HEADROOM_BYTES);
+        }
+    }
+}
+
+#[test]
 fn slow_syncs_are_latency_events() {
     let node = Node::start(
         Kind::Basalt(1),
