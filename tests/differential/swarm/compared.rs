@@ -52,6 +52,8 @@ const SLACK_FACTOR: i64 = 30;
 
 pub(super) struct References {
     redis: Server,
+    /// After any client's number beyond the range of doubles, Redis's SORT rejects valid numbers for a while.
+    redis_for_sort: Server,
     basalt: Server,
     payloads: Vec<Vec<u8>>,
     /// An interrupted connection may still have commands in flight, so no database is used twice in a round.
@@ -61,9 +63,16 @@ pub(super) struct References {
 impl References {
     pub(super) fn start(plan: &Plan) -> References {
         // Redis ends a short blocking timeout only at its next timer event.
-        let redis = Launch::redis().config("node.conf", &(common_directives(plan) + "hz 500")).start();
+        let [redis, redis_for_sort] =
+            ["hz 500", ""].map(|more| Launch::redis().config("node.conf", &(common_directives(plan) + more)).start());
         let basalt = Launch::basalt().config("node.conf", &(common_directives(plan) + "shards 1")).start();
-        References { payloads: payloads(&mut redis.conn()), redis, basalt, next_database: AtomicUsize::new(0) }
+        References {
+            payloads: payloads(&mut redis.conn()),
+            redis,
+            redis_for_sort,
+            basalt,
+            next_database: AtomicUsize::new(0),
+        }
     }
 
     pub(super) fn reuse_databases(&self) {
@@ -93,7 +102,8 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
     let (family, reference) = if rng.chance(4) {
         (rng.pick(&OF_BASALT), &references.basalt)
     } else {
-        (rng.pick(&OF_REDIS), &references.redis)
+        let family = rng.pick(&OF_REDIS);
+        (family, if family.name == "sort" { &references.redis_for_sort } else { &references.redis })
     };
     // Redis converts a compact sorted set when it sorts it, and the scripts rely on the order of a compact hash.
     let changes = |kind: &str| plan.encodings.iter().any(|line| line.starts_with(kind));
