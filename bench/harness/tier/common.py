@@ -121,7 +121,7 @@ def fio(path: str, size: Size, pattern: str, *options: str) -> dict[str, float]:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise BenchError(f"fio has failed: {done.stderr}")
-    return dict(json.loads(done.stdout)["jobs"][0][pattern.removeprefix("rand")])
+    return dict(json.loads(done.stdout)["jobs"][0]["write" if pattern == "write" else "read"])
 
 
 @contextmanager

@@ -74,6 +74,7 @@ class Steps:
         self.snapshot = self.plain.folder / self.first / "dump.rdb"
         with fio_file(size) as (path, write_rate):
             self.disk = {"read": fio(path, size, "read")["bw_bytes"] / 1e6, "write": write_rate / 1e6}
+            self.disk["copy"] = fio(path, size, "readwrite")["bw_bytes"] / 1e6
 
     def servers(self) -> list[Server]:
         return [server for nodes in (self.plain, self.source, self.target) for server, _ in nodes.running.values()]

@@ -20,8 +20,9 @@ from ..servers import HOST, Server, Setup, free_port, until
 from ..tables import Row
 from .common import PREFIX, VALUE_BYTES, Nodes, Size, batches, fio, fio_file, key, memory, value, write
 
-CONNECTIONS = 50
-PIPELINES = 1, 16
+CONNECTIONS_PER_THREAD = 50
+# Threads and pipeline depth. The first is memtier's default.
+SHAPES = (4, 1), (1, 1), (1, 16)
 PATTERNS = {"uniform": "R", "Zipf": "Z"}
 # extstore evicts most keys of a load at full speed.
 EXTSTORE_SETS_PER_SECOND = 40_000
@@ -111,7 +112,7 @@ def figures(turns: list[Turn], extstore: list[Turn], disk_rate: float) -> Row:
 
 def reads(program: Program, size: Size, rounds: int, seconds: int, threads: int = EXTSTORE_THREADS) -> Iterator[Row]:
     memtier, memcached = Generator.MEMTIER.require(), require_memcached()
-    shape = f"-t 1 -c {CONNECTIONS} --ratio=0:1 --test-time={seconds} --distinct-client-seed --randomize"
+    shape = f"-c {CONNECTIONS_PER_THREAD} --ratio=0:1 --test-time={seconds} --distinct-client-seed --randomize"
     keys = f"--key-prefix={PREFIX.decode()} --key-minimum=1 --key-maximum={size.keys[-1]}"
     with fio_file(size) as (path, _):
         disk = fio(path, size, "randread", "--bs=4k", "--iodepth=128", "--time_based", f"--runtime={seconds}")["iops"]
@@ -124,14 +125,15 @@ def reads(program: Program, size: Size, rounds: int, seconds: int, threads: int 
             load = [memtier, *shape.split(), *keys.split(), f"--key-pattern={pattern}:{pattern}"]
             extstore.configure("recache_rate", WARM_UP_RECACHE_RATE)
             for server in basalt, extstore:
-                take_turn(server, [*load, f"--pipeline={max(PIPELINES)}"])
+                take_turn(server, [*load, "-t1", "--pipeline=16"])
             extstore.configure("recache_rate", DEFAULT_RECACHE_RATE)
-            for depth in PIPELINES:
+            for senders, depth in SHAPES:
                 turns: dict[Server, list[Turn]] = {basalt: [], extstore: []}
                 for number in range(rounds):
                     for server in list(turns)[:: -1 if number % 2 else 1]:
-                        turns[server].append(take_turn(server, [*load, f"--pipeline={depth}"]))
+                        turns[server].append(take_turn(server, [*load, f"-t{senders}", f"--pipeline={depth}"]))
                 basalt.check_no_errors("GET")
                 for server, own in turns.items():
-                    row = {"load": f"{name}, pipeline {depth}", "server": server.setup.name}
+                    title = f"{name}, pipeline {depth}, {senders * CONNECTIONS_PER_THREAD} connections"
+                    row = {"load": title, "server": server.setup.name}
                     yield row | figures(own, turns[extstore], disk)
