@@ -263,7 +263,7 @@ directives! {
     /// replicas see the original bytes. off and none mean no.
     value_compression: ValueCompression =
         ("value-compression", [], Kind::Choice(ValueCompression::NAMES), "no", Runtime, Memory),
-    /// Folder on an SSD, to which cold strings move when the data nears `maxmemory`. Empty means no tier.
+    /// Folder on an SSD, to which cold values move when the data nears `maxmemory`. Empty means no tier.
     tier_dir: OsString = ("tier-dir", [], Kind::Text, "", Start, Memory),
     /// Size of the file in `tier-dir`. Allow twice the cold data.
     tier_size: u64 = ("tier-size", [], SIZE, "0", Start, Memory),

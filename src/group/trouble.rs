@@ -15,6 +15,8 @@ const MEMORY_MS: u64 = 600_000;
 const RESUME_MS: u64 = 1000;
 /// The age at which a replication link counts as working.
 const LASTING_LINK_MS: u64 = 400;
+/// The age at which the other members know of a trouble.
+const ANNOUNCED_MS: u64 = 1000;
 /// The most doublings, so that a primary that is really stuck is still replaced.
 const MAX_DOUBLINGS: u32 = 5;
 
@@ -46,6 +48,9 @@ impl Trouble {
     pub(super) fn describe(self) -> &'static str {
         match self {
             Trouble::LogFails => "cannot write its append-only file",
+            Trouble::SnapshotFails if crate::tier::get().is_some() => {
+                "has failed to read its tier or to save a snapshot"
+            }
             Trouble::SnapshotFails => "has failed to save its last snapshot",
             Trouble::DiskHangs | Trouble::StateFileHangs => "has a disk that hangs",
             Trouble::ShardHangs => "has a shard that does not respond",
@@ -157,6 +162,18 @@ impl Group {
         let has_cause = record.voters().filter_map(|member| self.beacon_of(member)).any(is_stopped);
         let waits = !primary.is_async && primary.position?.offset > committed;
         (waits && !commits && has_cause).then_some("Too few members can acknowledge writes")
+    }
+
+    /// Whether this replica may interrupt its stream for a full sync that would end its trouble. The primary must be
+    /// healthy and keep a majority. Members with a trouble leave in the order of their IDs.
+    pub(crate) fn may_leave_for_sync(&self) -> bool {
+        let stays = |beacon: &Beacon| beacon.is_caught_up && (beacon.health.trouble.is_none() || beacon.id > self.id);
+        let primary = self.serving_primary().and_then(|primary| self.beacon_of(primary));
+        self.troubles.own.is_some_and(|(_, since_ms)| self.now_ms >= since_ms + ANNOUNCED_MS)
+            && primary.is_some_and(|beacon| beacon.health.trouble.is_none())
+            && self
+                .record()
+                .is_some_and(|record| record.is_majority(|member| self.beacon_of(member).is_some_and(stays)))
     }
 
     /// Whether the state file cannot be written now.

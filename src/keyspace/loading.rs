@@ -21,6 +21,8 @@ pub struct Incoming {
     hasher: Hasher,
     /// The buffer for compressing strings, if `value-compression` is on.
     compressed: Option<Vec<u8>>,
+    /// Whether [`Keyspace::merge_some`] has begun to take the tables apart.
+    is_merging: bool,
 }
 
 /// Error: the key already exists.
@@ -39,8 +41,9 @@ impl Incoming {
         self.tables.len()
     }
 
+    /// Returns the tables, as long as they can be searched.
     pub(super) fn tables_mut(&mut self) -> &mut [Table] {
-        &mut self.tables
+        if self.is_merging { &mut [] } else { &mut self.tables }
     }
 
     /// Returns whether this shard owns the slot.
@@ -160,6 +163,7 @@ impl Keyspace {
             tables: (0..self.tables.len()).map(|_| Table::new(&self.slots.span())).collect(),
             hasher: self.hasher.clone(),
             compressed: self.compressor.is_on.then(Vec::new),
+            is_merging: false,
         }
     }
 
@@ -174,6 +178,7 @@ impl Keyspace {
     ) -> bool {
         let used: Vec<usize> = (0..self.tables.len()).filter(|db| self.tables[*db].len() > 0).collect();
         let mut spent = 0;
+        incoming.is_merging = true;
         while spent < budget {
             spent += 1;
             if let Some(name) = stale.pop() {
@@ -225,6 +230,18 @@ mod tests {
     use crate::slots::SLOTS;
     use crate::types::Collection;
     use crate::types::hash::Hash;
+
+    #[test]
+    fn the_tier_can_visit_a_dataset_between_the_steps_of_its_merge() {
+        let mut space = Keyspace::new(0..crate::slots::SLOTS, 1, 1);
+        let mut incoming = space.incoming();
+        incoming.insert(0, incoming.hash(b"key"), b"key", NewStr::Int(1), None, 0).unwrap();
+        let hand = crate::keyspace::hand::Hand::default();
+        assert!(hand.segment(incoming.tables_mut().iter_mut()).is_some());
+        while space.merge_some(&mut NameQueue::default(), &mut incoming, 1, |_| ()) {
+            assert!(hand.segment(incoming.tables_mut().iter_mut()).is_none());
+        }
+    }
 
     #[test]
     fn replaces_the_live_dataset() {

@@ -139,6 +139,11 @@ impl Extents {
 
     pub(super) fn set_loss(&self, extent: &Extent, has_loss: bool) {
         if extent.has_loss.swap(has_loss, Relaxed) != has_loss {
+            if has_loss && !self.has_losses() {
+                tracing::warn!(
+                    "Some keys cannot be read from the tier, and answer IOERR. Check the disk of 'tier-dir'."
+                );
+            }
             _ = if has_loss { self.losses.fetch_add(1, Relaxed) } else { self.losses.fetch_sub(1, Relaxed) };
         }
     }

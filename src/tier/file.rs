@@ -37,7 +37,7 @@ pub(super) fn explain(dir: &Path, size_bytes: u64, error: &io::Error) -> String 
     format!("'tier-dir' {} cannot be used: {reason}.", dir.display())
 }
 
-/// Checks the free space, because a failing allocation would fill the disk for a moment. An earlier file counts as free.
+/// Checks the free space, because a failing allocation would fill the disk for a moment. An old file counts as free.
 pub(super) fn check_room(dir: &Path, size_bytes: u64) -> io::Result<()> {
     let earlier_bytes = fs::symlink_metadata(dir.join(FILE_NAME)).map_or(0, |file| file.len());
     let is_short =

@@ -88,7 +88,8 @@ fn cold_values_of_each_type_give_the_same_replies_and_most_reads_block_no_shard(
     const DEFERRED: &str = "HGET 0 f1|HMGET 0 f2 x f3|HGETALL 0|HLEN 0|HSCAN 0 0 MATCH f1*|HTTL 0 FIELDS 1 f1|\
         JSON.GET 1|JSON.GET 1 $.n $.f2|JSON.GET 1 .none|JSON.OBJKEYS 1|JSON.RESP 1|JSON.SET 1 $ 7|JSON.SET 1 $ 7 NX|\
         GETRANGE 2 5 9|BITCOUNT 2|GETBIT 2 3|DIGEST 2|DUMP 0|DUMP 1|DUMP 2|TYPE 0|TYPE 1|OBJECT ENCODING 0|\
-        OBJECT ENCODING 1|GET 0|STRLEN 1|MGET 0 1 2|HGET 1 f|JSON.GET 2|LLEN 0|RENAME 0 other|MOVE 1 1|SET 0 x";
+        OBJECT ENCODING 1|GET 0|STRLEN 1|MGET 0 1 2|HGET 1 f|JSON.GET 2|LLEN 0|RENAME 0 other|MOVE 1 1|\
+        JSON.DEL 1|SET 0 x";
     const BLOCKING: &str = "HSET 0 f1 x|HDEL 0 f1 none|HINCRBY 0 n 2|HEXPIREAT 0 4000000000 FIELDS 1 f1|\
         HGETDEL 0 FIELDS 1 f1|JSON.ARRAPPEND 1 $.n 2|JSON.MGET 1 0 1 none $.n|JSON.MSET 1 $.n 1 1 $.f1 2|JSON.DEL 1 $.n|\
         JSON.DEBUG MEMORY 1|COPY 0 other|COPY 1 other|SORT names GET *->f1 GET *|DEBUG DIGEST-VALUE 0 1 2|\
@@ -153,6 +154,41 @@ fn a_replica_gets_a_lost_value_again() {
     assert_eq!(count_lost(&mut replica.conn(), 0..KEYS / 2), 1);
     wait_until("the second sync", || primary.info().number("sync_full") == 2 && replica.info().link_up());
     assert_eq!(count_lost(&mut replica.conn(), 0..KEYS / 2), 0);
+}
+
+#[test]
+fn a_damaged_replica_resumes_the_stream_of_a_damaged_primary() {
+    let ((primary, mut conn), replica) = (filled(1, &[]), start(1, &[]));
+    replica.replicate(primary.port);
+    wait_until("the link is up", || replica.info().link_up());
+    [&primary, &replica].into_iter().for_each(damage_first_record);
+    assert!(replica.conn().cmd("DEBUG DIGEST").is_error());
+    wait_until("the stream resumes", || info_number(&mut conn, "sync_partial_ok") == 1 && replica.info().link_up());
+    assert_eq!(count_lost(&mut replica.conn(), 0..KEYS), 1);
+}
+
+#[test]
+fn a_reply_from_a_cold_hash_keeps_to_the_output_limit() {
+    let node = start(1, &[("tier-collections", "yes"), ("hash-max-listpack-value", "4096")]);
+    node.set("client-output-buffer-limit", "normal 4mb 0 0");
+    let mut conn = node.conn();
+    conn.ok(&format!("HSET h f {}", "v".repeat(4000)));
+    spill_all(&mut conn, 1);
+    assert!(conn.cmd(&format!("HMGET h{}", " f".repeat(50_000))).text().starts_with("OOM"));
+}
+
+#[test]
+fn a_snapshot_of_a_full_file_evicts_few_keys() {
+    let (_node, mut conn) = filled(2, &[LRU]);
+    assert_eq!(set(&mut conn, KEYS..3 * KEYS), 0);
+    let before = conn.ok("DBSIZE").int();
+    ["DEBUG TIER-FAULTS 100000 0 0", "BGSAVE"].iter().for_each(|line| drop(conn.ok(line)));
+    assert_eq!(set(&mut conn, 3 * KEYS..3 * KEYS + 4000), 0);
+    wait_until("the save ends", || {
+        info_number(&mut conn, "rdb_saves") == 1 && info_number(&mut conn, "rdb_bgsave_in_progress") == 0
+    });
+    let after = conn.ok("DBSIZE").int();
+    assert!(after > before * 2 / 3, "{after} of {before} keys are left");
 }
 
 #[test]
@@ -248,7 +284,7 @@ fn pipelines_of_many_clients_get_their_own_values() {
 }
 
 #[test]
-fn slots_migrate_without_blocking_reads() {
+fn slots_migrate_to_a_slow_disk_without_blocking_reads() {
     let ports = [(); 2].map(|()| free_port().to_string());
     let nodes = ports.each_ref().map(|port| start(2, &[("cluster-enabled", "yes"), ("cluster-port", port)]));
     let [mut source, mut target] = nodes.each_ref().map(Node::conn);
@@ -258,9 +294,11 @@ fn slots_migrate_without_blocking_reads() {
         wait_until("the cluster is up", || conn.ok("CLUSTER INFO").text().contains("cluster_state:ok"));
     }
     assert_eq!(set(&mut source, 0..KEYS), 0);
+    target.ok("DEBUG TIER-FAULTS 1500000 0 0");
     let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 16383 NODE {}", target.ok("CLUSTER MYID").text());
     wait_until("the migration begins", || !source.cmd(&migrate).is_error());
     wait_until("the slots have moved", || !target.cmd("STRLEN 0").is_error());
+    target.ok("DEBUG TIER-FAULTS 0 0 0");
     assert!((0..KEYS).all(|key| count_lost(&mut target, key..key + 1) == 0));
     assert_eq!(info_number(&mut source, "tier_blocking_reads"), 0);
 }
@@ -374,7 +412,9 @@ fn a_damaged_record_is_never_served_or_saved() {
     }
     assert!(conn.cmd("SAVE").is_error());
     node.set(LRU.0, LRU.1);
-    wait_until("the key is evicted", || conn.cmd(&format!("GET {key}")).is_nil());
+    conn.ok("CLIENT PAUSE 2500 WRITE");
+    conn.cmd(&format!("GET {key}"));
+    wait_until("the key is evicted", || conn.ok(&format!("EXISTS {key}")).int() == 0);
     conn.ok("SAVE");
     assert_eq!(count_lost(&mut conn, 0..KEYS), 1);
 }

@@ -32,7 +32,7 @@ pub(crate) fn hpexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let key = args.get(1);
     // The type is checked before the arguments.
-    ctx.keys.collection_for_write::<Hash>(key)?;
+    ctx.keys.exists_for_write::<Hash>(key)?;
     let at_ms = parse_field_expiry_ms(form, args.get(2), &ctx.keys, command)?;
     let options = ExpireOptions::parse(args, &FIELDS)?;
     let ends = FieldExpiry::at(ctx, at_ms);
@@ -141,7 +141,7 @@ fn expire_field(
 /// HPERSIST key FIELDS numfields field [field ...]
 pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_for_write::<Hash>(key)?;
+    ctx.keys.exists_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
     let mut touched = ChangedFields::for_events(ctx);
     let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {

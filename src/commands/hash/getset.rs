@@ -21,7 +21,7 @@ fn write_field(hash: &HashEditor<'_>, out: &mut Writer<'_>, field: &[u8]) {
 /// HGETDEL key FIELDS numfields field [field ...]
 pub(crate) fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_for_write::<Hash>(key)?;
+    ctx.keys.exists_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
     let mut deleted = ChangedFields::for_events(ctx);
     let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
@@ -81,7 +81,7 @@ fn parse_hgetex(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<(AfterRead, Range<usiz
 /// FIELDS numfields field [field ...]
 pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_for_write::<Hash>(key)?;
+    ctx.keys.exists_for_write::<Hash>(key)?;
     let (then, listed) = parse_hgetex(ctx, args)?;
     let fields = || args.iter_from(listed.start).take(listed.len());
     let mut touched = ChangedFields::new(ctx);
@@ -124,7 +124,7 @@ pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = AddOptions::parse(args, &FIELDS, &ctx.keys)?;
     if let Some(must_exist) = options.key_must_exist {
         ctx.keys.expire_fields(key, options.fields());
-        if ctx.keys.collection_for_write::<Hash>(key)?.is_some() != must_exist {
+        if ctx.keys.exists_for_write::<Hash>(key)? != must_exist {
             ctx.out.int(0);
             return Ok(());
         }

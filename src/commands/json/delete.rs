@@ -11,6 +11,11 @@ use crate::types::json::{Document, Json, Number, Type};
 /// As in Redis, removing the last entry of the root removes the key.
 pub(crate) fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, limits) = (args.get(1), Limits::of(&ctx.keys, args));
+    if super::set::is_root(path_or_root(args, 2)) && ctx.keys.exists_for_write::<Document>(key) == Ok(true) {
+        Change::Remove.commit(ctx, key, "json.del");
+        ctx.out.int(1);
+        return Ok(());
+    }
     let Some(mut draft) = Draft::open(ctx, key, limits)? else {
         ctx.out.int(0);
         return Ok(());

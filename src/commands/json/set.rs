@@ -9,7 +9,6 @@ use crate::commands::options::keyword;
 use crate::commands::room::Room;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
-use crate::types::Kind;
 use crate::types::json::path::{Budget, Missing, Path};
 use crate::types::json::{Document, Edits, Json, Location, Name, Precision, Type};
 
@@ -64,7 +63,7 @@ pub(crate) fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, path, limits) = (args.get(1), args.get(2), Limits::of(&ctx.keys, args));
     let (condition, precision) = parse_set_options(args)?;
     if is_root(path) {
-        let exists = exists_for_write(ctx, key)?;
+        let exists = ctx.keys.exists_for_write::<Document>(key).map_err(super::key_error)?;
         let value = limits.parse(args.get(3), precision)?;
         let change = match (exists, condition) {
             (false, Condition::IfPresent) | (true, Condition::IfMissing) => Change::None,
@@ -80,12 +79,6 @@ pub(crate) fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         (Some(draft), _) => set_in(draft, &parse_path(path)?, value.root(), condition)?,
     };
     reply_whether_changed(ctx, key, change, "json.set")
-}
-
-/// Returns whether `key` has a document, without fetching a cold one.
-fn exists_for_write(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
-    let is_cold = ctx.keys.stub(key).is_some_and(|stub| stub.kind() == Kind::Json);
-    Ok(is_cold || ctx.keys.collection_for_write::<Document>(key).map_err(super::key_error)?.is_some())
 }
 
 pub(super) fn reply_whether_changed(ctx: &mut Ctx<'_>, key: &[u8], change: Change, event: &'static str) -> Outcome {

@@ -21,7 +21,7 @@ pub(super) fn longest_wait(env: &Env, files: &Files) -> Option<(u64, Trouble)> {
     waits.into_iter().filter_map(|(since_ms, trouble)| Some((since_ms?, trouble))).min()
 }
 
-/// Returns the error for which this member would refuse writes as the primary, or could not commit them.
+/// Returns the error for which this member would refuse commands as the primary, or could not commit writes.
 pub(super) fn disk_error(env: &Env, files: &Files) -> Option<Trouble> {
     match DiskTrouble::of(&env.shared) {
         _ if files.cannot_begin_log() => Some(Trouble::LogFails),

@@ -267,6 +267,10 @@ impl GroupSide {
         self.machine.cancel_exit();
     }
 
+    pub(super) fn may_leave_for_sync(&self) -> bool {
+        self.machine.may_leave_for_sync()
+    }
+
     /// Logs a problem once it has lasted.
     fn log_problem(&mut self, problem: &str, now_ms: u64) {
         if self.problem.0 != problem {

@@ -18,13 +18,9 @@ const MAX_WINDOWS: usize = 3;
 struct ColdKey {
     db: u32,
     entry: Entry,
-    _transit: Transit,
-}
-
-impl ColdKey {
-    fn bytes(&self) -> usize {
-        self.entry.heap_bytes() + size_of::<ColdKey>()
-    }
+    /// What the key counts in the snapshot's queue.
+    bytes: usize,
+    transit: Transit,
 }
 
 #[derive(Debug)]
@@ -63,10 +59,23 @@ impl Snapshot {
     #[cold]
     pub(super) fn defer_cold_value(&mut self, db: u32, entry: &Entry, stub: &Stub) {
         rare_path!("a snapshot fetches a cold value");
-        let key = ColdKey { db, entry: entry.with_stub(stub.clone()), _transit: Transit::of(entry.heap_bytes()) };
-        self.queued_bytes += key.bytes();
+        // The lists of keys and stubs may be half empty.
+        let bytes = entry.heap_bytes() + 2 * size_of::<ColdKey>();
+        let key = ColdKey { db, entry: entry.with_stub(stub.clone()), bytes, transit: Transit::of(bytes) };
+        self.queued_bytes += key.bytes;
         self.cold.waiting_bytes += stub.len();
         self.cold.waiting.push_back(key);
+    }
+
+    /// Counts the value of a key that was queued for its eviction as a warm victim's would be. Its part of the file is
+    /// freed only once it is written, and eviction would otherwise continue until the keys alone had made room.
+    #[cold]
+    pub(super) fn adopt_evicted_stub(&mut self, stub: &Stub) {
+        if let Some(key) = self.cold.waiting.back_mut().filter(|key| key.entry.stub() == Some(stub)) {
+            key.transit.add(stub.len());
+            key.bytes += stub.len();
+            self.queued_bytes += stub.len();
+        }
     }
 
     /// Writes one fetched value, and returns its length. Without one, the walk must wait.
@@ -76,7 +85,7 @@ impl Snapshot {
         let key = window.keys.pop()?;
         let Ok(text) = values.get(window.keys.len()) else { unreachable!("an unreadable window is refused") };
         let (len, value, entry) = (text.len(), key.entry.stub()?.value_ref(text), &key.entry);
-        self.queued_bytes -= key.bytes();
+        self.queued_bytes -= key.bytes;
         if let Some(digester) = &mut self.digester {
             digester.add_key(key.db, entry.key(), value, entry.expire_at_ms());
         } else {

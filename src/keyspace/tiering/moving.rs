@@ -2,8 +2,6 @@
 //!
 //! Records do not name their keys, so a *pass* over the keyspace finds the entries of such extents.
 
-use tracing::warn;
-
 use super::{Hand, MAX_VISITS_PER_STEP};
 use crate::base::swarm::{rare_path, threshold};
 use crate::keyspace::entry::Entry;
@@ -136,7 +134,12 @@ impl Keyspace {
             let Some(place) = found.flatten() else { continue };
             let entry = table.entry_mut(place);
             match value {
-                _ if entry.is_lent() || entry.stub() != Some(stub) => {}
+                _ if entry.stub() != Some(stub) => {}
+                // This makes another pass due.
+                Err(_) if policy.is_some() && (entry.is_lent() || !is_unclaimed(hash)) => {
+                    tiering.mover.unreadable_count = u64::MAX
+                }
+                Ok(_) if entry.is_lent() => {}
                 Ok(_) if !is_promotion && are_writes_failing => tiering.mover.is_pass_owed = true,
                 Ok(text) if !is_promotion => match tiering.packer.pack(text, stub.label()) {
                     Some(moved) => {
@@ -153,14 +156,8 @@ impl Keyspace {
                     self.compressor.request_pass();
                 }
                 Err(_) => match policy.filter(|policy| entry.has_expiry() || !policy.kind.is_volatile()) {
-                    Some(policy) if is_unclaimed(hash) => _ = self.evict_at(policy, db, place, hash),
-                    Some(_) => {}
-                    None => {
-                        stub.report_loss();
-                        // The log never has key names.
-                        let slot = crate::slots::cluster_slot_of(entry.key());
-                        warn!("A key in slot {slot} of database {db} cannot be read from the tier.");
-                    }
+                    Some(policy) => _ = self.evict_at(policy, db, place, hash),
+                    None => stub.report_loss(),
                 },
                 Ok(_) => {}
             }

@@ -20,7 +20,7 @@ impl KeyView<'_> {
         self.space.tiering.deferred.take()
     }
 
-    pub(crate) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
+    pub(super) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
         let place = self.space.tiering.is_on.then(|| self.lookup(key))??;
         self.table().entry(place).stub()
     }

@@ -81,6 +81,14 @@ impl KeyView<'_> {
         }
     }
 
+    /// Checks the type like [`Self::collection_for_write`], but fetches no cold value. Returns whether the key exists.
+    #[inline]
+    pub(crate) fn exists_for_write<T: Collection>(&mut self, key: &[u8]) -> Result<bool, ValueError> {
+        let Some(place) = self.lookup(key) else { return Ok(false) };
+        self.touch_at(place);
+        if self.table().entry(place).kind() == T::KIND { Ok(true) } else { Err(ValueError::WrongType) }
+    }
+
     /// Removes expired hash fields or set members at `key`, if the expiry mode allows, and deletes the key if it
     /// becomes empty. Call this before any other access to the value.
     ///

@@ -250,7 +250,8 @@ impl Shard {
             return Err((batch, None));
         }
         if self.gates.full && self.evictor().lacks_room(Demand::OPEN_ENDED) {
-            let since = full_since.unwrap_or_else(Instant::now);
+            // Spilling has its own timeout.
+            let since = full_since.filter(|_| !self.data.tier_makes_room(&self.env)).unwrap_or_else(Instant::now);
             return if since.elapsed() < EVICTION_TIMEOUT {
                 Err((batch, Some(since)))
             } else {

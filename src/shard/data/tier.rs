@@ -22,6 +22,7 @@ use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
 use crate::shard::pipeline::call::Call;
+use crate::shard::role::Role;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
@@ -90,15 +91,16 @@ impl Data {
         }
     }
 
-    /// Takes the stub of a read that has failed with `error` only because it is deferred. Returns it with a function that
-    /// runs the command again on the fetched value.
+    /// Takes the stub of a read that has failed with `error` only because its value is cold. Returns it with a function
+    /// that runs the command again on the fetched value.
     #[cold]
-    pub(in crate::shard) fn take_deferred_read(
+    pub(in crate::shard) fn take_cold_read(
         &mut self,
         error: &Error,
         call: &Call,
         args: &Args<'_>,
         now: Now,
+        max_bytes: usize,
     ) -> Option<(Stub, Render)> {
         let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Unreadable.into())?;
         rare_path!("a read of a cold value is deferred");
@@ -110,7 +112,7 @@ impl Data {
             let mut space = Keyspace::new(slot..slot + 1, 1, 0);
             let mut keys = space.view_at(0, now, &policy);
             keys.put(args.get(1), DetachedValue { value: stub.value(bytes.to_vec()), raw: true, expire_at_ms: None });
-            let written = out.write_reply(proto, usize::MAX, |out| {
+            let written = out.write_reply(proto, max_bytes, |out| {
                 handler(&mut Ctx { compression, dialect, ..Ctx::new(keys, out, max_bulk_bytes, &encodings) }, &args)
             });
             if written != Ok(Overflow::None) {
@@ -250,9 +252,11 @@ impl Shard {
                 Purpose::Moves(moves) => {
                     let (data_bytes, limit_bytes) = self.data.bytes_and_limit(&self.env);
                     let room_bytes = (limit_bytes / 100 * PROMOTION_PERCENT).saturating_sub(data_bytes);
-                    let evicts = self.evictor().may_evict_now();
+                    let evicts = self.env.role == Role::Primary && self.evictor().may_evict();
+                    let is_frozen = self.pauses.is_data_frozen(&self.transactions);
                     let Data { keyspace, policy, importing, .. } = &mut self.data;
-                    let is_unclaimed = |hash| super::eviction::is_evictable(&self.transactions, importing, hash);
+                    let is_unclaimed =
+                        |hash| !is_frozen && super::eviction::is_evictable(&self.transactions, importing, hash);
                     let is_failing = tier::get().is_some_and(|tier| tier.queue.is_failing(self.env.now.steady_ms));
                     keyspace.finish_moves(
                         (&moves, &values),

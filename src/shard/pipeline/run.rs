@@ -99,7 +99,9 @@ impl Shard {
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let overflow = outcome.unwrap_or_else(|error| {
-            if let Some((stub, render)) = self.data.take_deferred_read(&error, call, args, self.env.now) {
+            if let Some((stub, render)) =
+                self.data.take_cold_read(&error, call, args, self.env.now, self.dispatch.max_reply_bytes)
+            {
                 out.attach_cold(stub, Some((render, args.request_bytes())));
                 return Overflow::of(out.len(), max_bytes);
             }

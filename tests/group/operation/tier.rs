@@ -6,17 +6,44 @@ use std::os::unix::fs::FileExt;
 use super::start;
 use super::verify::assert_equal;
 use crate::common::wait_until;
+use crate::support::{Group, Member};
+
+fn start_filled() -> (Group, String) {
+    let group = start(&[("tier-dir", "."), ("tier-size", "80mb"), ("maxmemory", "8mb")]);
+    group[group.settle()].conn().ok("DEBUG POPULATE 5000 key 4000");
+    let digest = assert_equal(&group);
+    (group, digest)
+}
+
+fn lose_value(member: &Member) {
+    let file = OpenOptions::new().write(true).open(member.dir().join("basalt.tier")).unwrap();
+    file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
+    assert!(member.conn().cmd("DEBUG DIGEST").text().starts_with("IOERR"));
+}
+
+fn is_whole(member: &Member) -> bool {
+    member.log().contains("The tier has lost values") && !member.conn().cmd("DEBUG DIGEST").is_error()
+}
 
 #[test]
 fn a_primary_that_has_lost_a_value_hands_over_and_gets_it_again() {
-    let group = start(&[("tier-dir", "."), ("tier-size", "80mb"), ("maxmemory", "8mb")]);
-    let damaged = &group[group.settle()];
-    damaged.conn().ok("DEBUG POPULATE 5000 key 4000");
-    let digest = assert_equal(&group);
-    let file = OpenOptions::new().write(true).open(damaged.dir().join("basalt.tier")).unwrap();
-    file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
-    assert!(damaged.conn().cmd("DEBUG DIGEST").text().starts_with("IOERR"));
-    wait_until("it syncs again", || damaged.log().contains("The tier has lost values"));
-    assert_ne!(group[group.settle()].address, damaged.address);
+    let (group, digest) = start_filled();
+    let damaged = group.settle();
+    lose_value(&group[damaged]);
+    wait_until("it has synced", || is_whole(&group[damaged]));
+    assert_ne!(group.settle(), damaged);
     assert_eq!(assert_equal(&group), digest);
+}
+
+#[test]
+fn damaged_replicas_sync_one_after_the_other() {
+    let (group, _) = start_filled();
+    let primary = group.settle();
+    let (mut conn, replicas) = (group[primary].conn(), group.others(primary));
+    conn.ok("DEBUG TIER-FAULTS 600000 0 0");
+    replicas.iter().for_each(|replica| lose_value(&group[*replica]));
+    wait_until("both have synced", || {
+        conn.ok("INCR counter");
+        replicas.iter().all(|replica| is_whole(&group[*replica]))
+    });
 }

@@ -208,16 +208,8 @@ impl ControlExecutor {
 
     /// Holds the stream of a primary or a file while the SSD tier is behind, and syncs again if it has lost values.
     pub(in crate::control) fn follow_tier(&mut self, io: &mut ShardIo) {
-        let replica = &mut self.replica;
-        if crate::tier::has_lost_values()
-            && replica.is_streaming()
-            && replica.position_state.is_known()
-            && replica.now_ms() >= replica.next_tier_sync_ms
-        {
-            tracing::warn!("The tier has lost values, so this node synchronizes again. Check the disk of 'tier-dir'.");
-            replica.next_tier_sync_ms = replica.now_ms() + REFUSED_PAUSE_MS;
-            self.forget_position(io, PositionState::Diverged);
-            self.drive_link(io, Event::Ended(None));
+        if crate::tier::has_lost_values() {
+            self.request_lost_values(io);
         }
         let is_behind = (self.replica.is_streaming() || self.files.is_restoring()) && crate::tier::is_behind();
         let was_behind = std::mem::replace(&mut self.replica.awaits_tier, is_behind);
@@ -225,6 +217,20 @@ impl ControlExecutor {
             io.wake_within(crate::shard::TIER_POLL);
         } else if was_behind {
             self.on_applied(io);
+        }
+    }
+
+    /// Asks for one full sync. The position is kept, so that the stream resumes if no snapshot arrives.
+    #[cold]
+    fn request_lost_values(&mut self, io: &mut ShardIo) {
+        let now_ms = self.replica.now_ms();
+        if now_ms >= self.replica.next_tier_sync_ms
+            && self.group.as_ref().is_none_or(|group| group.may_leave_for_sync())
+            && let Some(link) = self.replica.link.as_mut().filter(|link| link.is_streaming())
+        {
+            tracing::warn!("The tier has lost values, so this node synchronizes again. Check the disk of 'tier-dir'.");
+            (link.wants_snapshot, self.replica.next_tier_sync_ms) = (true, now_ms + REFUSED_PAUSE_MS);
+            self.on_primary_lost(io, None);
         }
     }
 

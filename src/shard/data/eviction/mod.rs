@@ -286,13 +286,8 @@ impl Evictor<'_> {
     }
 
     /// Returns whether the policy and `import-mode` allow eviction.
-    fn may_evict(&self) -> bool {
+    pub(super) fn may_evict(&self) -> bool {
         self.data.policy.kind != PolicyKind::NoEviction && !self.env.is_in_import_mode()
-    }
-
-    /// Returns whether this node may evict a key for another reason than memory.
-    pub(super) fn may_evict_now(&self) -> bool {
-        self.env.role == Role::Primary && self.may_evict() && !self.pauses.is_data_frozen(self.transactions)
     }
 
     /// Evicts before a write. Returns whether the data is, or soon will be, within the limit. `granted` is what the

@@ -171,6 +171,8 @@ pub(crate) struct Link {
     /// The position from which to request a partial resync. It includes all commands that were dispatched to the
     /// shards. The driver updates it while the link is down.
     pub resume: Option<Position>,
+    /// Whether the next attempt leaves that position out.
+    pub wants_snapshot: bool,
     pub repair: repair::Repair,
     /// The position of the incoming snapshot.
     incoming: Option<Position>,
@@ -217,6 +219,7 @@ impl Link {
             port,
             settings,
             resume,
+            wants_snapshot: false,
             repair: repair::Repair::default(),
             incoming: None,
             brings_local_writes: false,
@@ -362,6 +365,7 @@ impl Link {
 
     fn begin_stream(&mut self, now_ms: u64) {
         self.repair.on_in_sync();
+        self.wants_snapshot = false;
         (self.stream_since_ms, self.snapshot_backoff, self.missed_to) = (now_ms, 1, None);
         self.enter(State::Stream, now_ms);
     }
@@ -373,7 +377,7 @@ impl Link {
 
     /// Returns the position from which to request a partial resync, if any.
     fn position(&self) -> Option<&Position> {
-        self.resume.as_ref().filter(|_| self.refused.is_none())
+        self.resume.as_ref().filter(|_| self.refused.is_none() && !self.wants_snapshot)
     }
 
     // Time
@@ -471,6 +475,7 @@ impl Link {
         }
         actions.push(Action::Close);
         self.failures = self.failures.saturating_add(1);
+        self.wants_snapshot = false;
         let is_urgent = self.group_member.is_some() && self.failures <= MEMBER_QUICK_RETRIES;
         let pause_ms = if is_urgent { MEMBER_RETRY_MS } else { RETRY_MS };
         self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
