@@ -95,16 +95,21 @@ impl ColdOutput {
         Some(self.cold_replies().map(|(_, stub)| stub).take_while(fits).cloned().collect())
     }
 
-    pub(crate) fn fill(&mut self, values: &Values) {
+    /// Builds the next piece. `on_error` gets the text of each error reply.
+    pub(crate) fn fill(&mut self, values: &Values, mut on_error: impl FnMut(&[u8])) {
         self.is_fetching = false;
         self.piece.reserve(values.iter().map(|(stub, _)| stub.len() + super::writer::BULK_FRAME_BYTES).sum());
         self.advance_from(self.from.attached);
         // Replies may be far longer than their values. The rest is then fetched again.
         let max_bytes = self.piece.len() + MAX_PIECE_GROWTH * threshold!(COLD_PIECE_BYTES);
         for (_, value) in values.iter() {
+            let start = self.piece.buf.len();
             match &self.rest.attached[self.from.attached].1 {
                 Attachment::Cold(cold) if self.piece.len() < max_bytes => cold.write(&mut self.piece.buf, value),
                 _ => break,
+            }
+            if let [b'-', text @ ..] = &self.piece.buf[start..] {
+                on_error(text);
             }
             self.rest.release_attachment(self.from.attached);
             self.advance_from(self.from.attached + 1);

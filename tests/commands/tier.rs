@@ -404,6 +404,7 @@ fn a_damaged_record_is_never_served_or_saved() {
     let (node, mut conn) = filled(2, &[]);
     damage_first_record(&node);
     let key = (0..KEYS).find(|key| count_lost(&mut conn, *key..key + 1) == 1).unwrap();
+    assert_eq!(info_number(&mut conn, "total_error_replies"), 1);
     conn.ok(&format!("RPUSH names {key}"));
     let lines = "GET #|APPEND # x|GETRANGE # 0 1|COPY # b|DUMP #|EVAL return(redis.call('GET',#)) 0|SORT names GET *|\
         SORT names BY *|MIGRATE 127.0.0.1 1 # 0 10|DEBUG DIGEST|DEBUG DIGEST-VALUE #";

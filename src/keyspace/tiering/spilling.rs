@@ -1,6 +1,7 @@
 //! Spills values by the CLOCK algorithm: a hand circles over all keys, and takes those not read since its last *lap*.
 //!
-//! Neighbours in a table thus become neighbours in the file, so a snapshot reads long runs of records.
+//! Neighbours in a table thus become neighbours in the file, so a snapshot reads long runs of records. Loaded values
+//! take this way too. Packing them on arrival would be a quarter cheaper, but their order is that of another table.
 
 use super::{Hand, MAX_VISITS_PER_STEP, Tiering};
 use crate::base::swarm::rare_path;

@@ -238,13 +238,14 @@ impl Shard {
                 Purpose::Reply { socket, client_id } => {
                     let connection = self.clients.get_mut(socket).filter(|it| it.client.id == client_id);
                     if let Some(cold) = connection.and_then(|it| it.client.output.cold.as_mut()) {
-                        cold.fill(&values);
+                        cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
                 }
                 Purpose::Snapshot(window) => {
                     if self.data.keyspace.return_cold_window(window, values).is_err() {
-                        let (counters, error) = (&mut self.metrics.stats.counters, "a value in the tier is unreadable");
+                        let (counters, error) =
+                            (&mut self.metrics.stats.counters, "a value in 'tier-dir' is unreadable");
                         self.data.fail_snapshot(&self.env, counters, io, error);
                     }
                 }
