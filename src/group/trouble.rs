@@ -15,7 +15,7 @@ const MEMORY_MS: u64 = 600_000;
 const RESUME_MS: u64 = 1000;
 /// The age at which a replication link counts as working.
 const LASTING_LINK_MS: u64 = 400;
-/// The age at which the other members know of a trouble.
+/// The time in which the other members learn of a change.
 const ANNOUNCED_MS: u64 = 1000;
 /// The most doublings, so that a primary that is really stuck is still replaced.
 const MAX_DOUBLINGS: u32 = 5;
@@ -77,6 +77,8 @@ pub(super) struct Troubles {
     failovers: [Failovers; Trouble::COUNT],
     /// When this primary first and last had neither a lease nor enough replication links.
     unfollowed_ms: Option<(u64, u64)>,
+    /// Since when the group could do without this member and its trouble.
+    dispensable_ms: Option<u64>,
 }
 
 impl Troubles {
@@ -101,6 +103,7 @@ impl Group {
             self.troubles.own = trouble.map(|trouble| (trouble, self.now_ms));
         }
         self.count_failovers();
+        self.note_dispensable();
     }
 
     /// Notes whether a majority is up, but does not connect to this primary. That lasts through the election, so that
@@ -164,16 +167,22 @@ impl Group {
         (waits && !commits && has_cause).then_some("Too few members can acknowledge writes")
     }
 
-    /// Whether this replica may interrupt its stream for a full sync that would end its trouble. The primary must be
-    /// healthy and keep a majority. Members with a trouble leave in the order of their IDs.
-    pub(crate) fn may_leave_for_sync(&self) -> bool {
-        let stays = |beacon: &Beacon| beacon.is_caught_up && (beacon.health.trouble.is_none() || beacon.id > self.id);
+    /// Notes whether this member has a trouble, and a healthy primary would keep its majority without it.
+    fn note_dispensable(&mut self) {
+        let stays = |beacon: &Beacon| beacon.is_caught_up && beacon.id != self.id;
         let primary = self.serving_primary().and_then(|primary| self.beacon_of(primary));
-        self.troubles.own.is_some_and(|(_, since_ms)| self.now_ms >= since_ms + ANNOUNCED_MS)
+        let is_dispensable = self.troubles.own.is_some()
             && primary.is_some_and(|beacon| beacon.health.trouble.is_none())
-            && self
-                .record()
-                .is_some_and(|record| record.is_majority(|member| self.beacon_of(member).is_some_and(stays)))
+            && self.record().is_some_and(|record| record.is_majority(|it| self.beacon_of(it).is_some_and(stays)));
+        self.troubles.dispensable_ms = is_dispensable.then(|| self.troubles.dispensable_ms.unwrap_or(self.now_ms));
+    }
+
+    /// Whether this replica may interrupt its stream for a full sync that would end its trouble. Members with a trouble
+    /// and a lower ID get the time to leave first.
+    pub(crate) fn may_leave_for_sync(&self) -> bool {
+        let beacons = self.record().into_iter().flat_map(Record::voters).filter_map(|member| self.beacon_of(member));
+        let earlier = beacons.filter(|beacon| beacon.health.trouble.is_some() && beacon.id < self.id).count() as u64;
+        self.troubles.dispensable_ms.is_some_and(|since_ms| self.now_ms >= since_ms + (1 + 2 * earlier) * ANNOUNCED_MS)
     }
 
     /// Whether the state file cannot be written now.

@@ -47,3 +47,22 @@ fn damaged_replicas_sync_one_after_the_other() {
         replicas.iter().all(|replica| is_whole(&group[*replica]))
     });
 }
+
+#[test]
+fn a_replica_that_cannot_save_does_not_keep_another_from_syncing() {
+    let (group, _) = start_filled();
+    let replicas = group.others(group.settle());
+    // Either may have the lower ID.
+    for (unsaved, damaged) in [(0, 1), (1, 0)].map(|(a, b)| (&group[replicas[a]], &group[replicas[b]])) {
+        let path = unsaved.dir().join("dump.rdb");
+        _ = std::fs::remove_file(&path);
+        std::fs::create_dir(&path).unwrap();
+        unsaved.set("save", "3600 1");
+        unsaved.conn().cmd("BGSAVE");
+        wait_until("the save fails", || unsaved.conn().ok("INFO persistence").text().contains("bgsave_status:err"));
+        lose_value(damaged);
+        wait_until("it has synced", || is_whole(damaged));
+        std::fs::remove_dir(path).unwrap();
+        unsaved.set("save", "");
+    }
+}
