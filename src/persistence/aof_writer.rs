@@ -254,14 +254,18 @@ impl AofWriter {
     }
 
     /// Whether writing clients must pause, because a write or sync is taking too long or too many bytes wait to be
-    /// written or synced.
+    /// written.
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
         let is_slow = self.longest_wait() > Some(MAX_IO_TIME_BEFORE_WRITE_PAUSE);
         let is_too_much =
             unwritten > SMALL_BYTES as u64 && unwritten > MAX_PENDING_BYTES.min(Headroom::now().half() as u64);
-        let lacks_memory = self.failed.is_none() && !transit::may_queue(self.unsynced_bytes(stream) as usize);
-        is_slow || lacks_memory || (self.follows && self.has_base && is_too_much)
+        is_slow || (self.follows && self.has_base && is_too_much)
+    }
+
+    /// Whether writing clients must pause until a sync lets the stream free its bytes.
+    pub(crate) fn lacks_memory(&self, stream: &Stream) -> bool {
+        self.failed.is_none() && !transit::may_queue(self.unsynced_bytes(stream) as usize)
     }
 
     /// Returns the age of the oldest job in flight.

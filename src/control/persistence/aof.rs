@@ -155,10 +155,13 @@ impl ControlExecutor {
     /// Pauses client writes while the append-only file or a replica lags too far behind. The file also pauses the stream
     /// from this node's primary.
     pub(in crate::control) fn regulate_writers(&mut self, io: &mut ShardIo) {
-        let is_late = self.files.log.as_ref().is_some_and(|log| log.is_lagging(self.primary.machine.stream()));
+        let (log, stream) = (self.files.log.as_ref(), self.primary.machine.stream());
+        let is_slow = log.is_some_and(|log| log.is_lagging(stream));
+        let is_late = is_slow || log.is_some_and(|log| log.lacks_memory(stream));
+        let was_slow = std::mem::replace(&mut self.files.is_disk_slow, is_slow);
         let was_late = std::mem::replace(&mut self.files.is_disk_lagging, is_late);
         self.publish_room(io);
-        if is_late && !was_late {
+        if is_slow && !was_slow {
             self.files.stats.delayed_syncs += 1;
             warn!(
                 "Asynchronous AOF fsync is taking too long (disk is busy?). Writing clients are paused until it completes."

@@ -89,6 +89,8 @@ pub(crate) struct Files {
     rewrites_only: bool,
     /// Whether client writes are paused because the append-only file lags too far behind.
     is_disk_lagging: bool,
+    /// Whether the disk is the cause of that, as opposed to a small headroom.
+    is_disk_slow: bool,
     /// The previous AOF writer thread, which may still be running. The next writer thread joins it before writing the
     /// same files.
     previous_aof_thread: Option<JoinHandle<()>>,
