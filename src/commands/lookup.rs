@@ -150,7 +150,7 @@ impl Commands {
 
     /// Finds a top-level command by name, ignoring case. For subcommands use [`Commands::resolve`] or
     /// [`Commands::find_full`].
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, name: &[u8]) -> Option<CommandId> {
         match FoldedName::new(name) {
             Some(folded) => self.index.find(folded),

@@ -302,7 +302,7 @@ impl KeyView<'_> {
         self.lookup_hashed(hash, key)
     }
 
-    #[inline]
+    #[inline(always)]
     fn lookup_hashed(&mut self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
         let place = self.table().find(hash, key)?;
         let (db, now_ms) = (self.db, self.now.unix_ms);

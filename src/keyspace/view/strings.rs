@@ -74,7 +74,7 @@ impl KeyView<'_> {
     }
 
     /// Returns the string that [`Self::string`] would return, but does not wait for the tier.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn string_or_stub(&mut self, key: &[u8]) -> Result<Option<StrOrStub<'_>>, ValueError> {
         let Some(place) = self.lookup_counted(key) else { return Ok(None) };
         let (entry, compressor) = self.read_string_entry(place)?;
@@ -99,7 +99,7 @@ impl KeyView<'_> {
     }
 
     /// Counts a read of the string at `place`, and returns its entry.
-    #[inline]
+    #[inline(always)]
     fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), ValueError> {
         self.touch_at(place);
         let (db, now_ms, policy, home) = (self.db, self.now.steady_ms, self.policy, self.home);

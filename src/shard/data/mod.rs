@@ -35,12 +35,13 @@ pub(super) use slots::MovedData;
 use super::Env;
 use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
+use super::pipeline::Dispatch;
 use super::pipeline::admission::Gates;
 use super::pipeline::call::{Call, Route};
 use crate::base::clock::Now;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
-use crate::commands::{Cost, Ctx, Error, Flags, Outcome};
+use crate::commands::{Ctx, Error, Flags, Outcome};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
@@ -146,12 +147,12 @@ impl Data {
     pub(super) fn run(
         &mut self,
         call: &Call,
-        (route, cost): (Route, Cost),
+        dispatch: &Dispatch,
         args: &Args<'_>,
         out: Writer<'_>,
         now: Now,
     ) -> (Outcome, bool) {
-        let defers_cold_reads = self.tier.is_some() && self.prepare_tier(cost);
+        let defers_cold_reads = self.tier.is_some() && self.prepare_tier(dispatch.cost(call.id));
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
@@ -173,7 +174,7 @@ impl Data {
             {
                 ctx.keys.add_borrowed(borrowed);
             }
-            if let (Some(hash), Route::One(index)) = (call.hash, route) {
+            if let (Some(hash), Route::One(index)) = (call.hash, dispatch.route(call.id)) {
                 ctx.keys.hint_hash(args.get(index.into()), hash);
             }
             ((call.handler)(&mut ctx, args), ctx.dirty)

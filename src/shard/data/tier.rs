@@ -164,7 +164,7 @@ impl Data {
 
     /// Spills before a command if short edits have loaded many values, as a block or script cannot wait for a tick.
     /// Returns whether the command's read of a cold value may be deferred.
-    #[inline]
+    #[inline(never)]
     pub(super) fn prepare_tier(&mut self, cost: Cost) -> bool {
         if self.keyspace.tiering.warmed_bytes > MAX_WARMED_BYTES {
             self.spill_at_once();

@@ -2,6 +2,7 @@
 
 use super::call::Call;
 use crate::base::memory;
+use crate::commands::Error;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Overflow, Writer};
 use crate::session::batch::Response;
@@ -72,8 +73,7 @@ impl Shard {
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let cost = self.dispatch.cost(id);
-        let (mut changed, may_be_slow) = (false, !cost.is_bounded());
+        let (mut changed, may_be_slow) = (false, !self.dispatch.cost(id).is_bounded());
         if may_be_slow {
             self.env.set_busy_since(self.metrics.command_began());
         }
@@ -84,7 +84,7 @@ impl Shard {
             |out| {
                 refused?;
                 let outcome;
-                (outcome, changed) = self.data.run(call, (self.dispatch.route(id), cost), args, out, self.env.now);
+                (outcome, changed) = self.data.run(call, &self.dispatch, args, out, self.env.now);
                 outcome
             },
         );
@@ -99,17 +99,9 @@ impl Shard {
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let overflow = outcome.unwrap_or_else(|error| {
-            if let Some((stub, render)) =
-                self.data.take_cold_read(&error, call, args, self.env.now, self.dispatch.max_reply_bytes)
-            {
-                out.attach_cold(stub, Some((render, args.request_bytes())));
-                return Overflow::of(out.len(), max_bytes);
-            }
-            if result == CallResult::Ok {
+            if self.write_failure(error, call, args, out) && result == CallResult::Ok {
                 result = CallResult::Failed;
             }
-            Writer::new(out, proto).error(error.message());
-            self.metrics.stats.record_error(error.message());
             Overflow::of(out.len(), max_bytes)
         });
         out.debug_assert_values(start, i128::from(!call.blocks && !overflow.is_some())..=1);
@@ -130,5 +122,19 @@ impl Shard {
             self.env.shared.pulse(self.env.id);
         }
         Response { end: out.end(), nanoseconds, reply_bytes, result, overflow, deferred: false, hold }
+    }
+
+    /// Writes the reply of a command that has returned an error. Returns false if it only waits for the SSD tier.
+    #[cold]
+    #[inline(never)]
+    fn write_failure(&mut self, error: Error, call: &Call, args: &Args<'_>, out: &mut Out) -> bool {
+        let max_bytes = self.dispatch.max_reply_bytes;
+        if let Some((stub, render)) = self.data.take_cold_read(&error, call, args, self.env.now, max_bytes) {
+            out.attach_cold(stub, Some((render, args.request_bytes())));
+            return false;
+        }
+        Writer::new(out, call.proto).error(error.message());
+        self.metrics.stats.record_error(error.message());
+        true
     }
 }
