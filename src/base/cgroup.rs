@@ -5,11 +5,11 @@
 //! - A limit on [`address_space`] counts like one more ancestor.
 //! - A reading that fails halfway, for example for lack of descriptors, leaves the last one in effect.
 //!
-//! Only the first call and [`refresh`] read files, so an executor can ask for the limit at any time.
+//! Only the first call, [`refresh`] and [`kernel_bytes`] read files, so an executor can ask for the limit at any time.
 
 use std::path::{Component, Path, PathBuf};
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -56,8 +56,26 @@ pub(crate) fn take_change() -> bool {
     HAS_CHANGED.swap(false, Ordering::Acquire)
 }
 
+/// Reads the kernel's own memory in the process's group, such as sockets and their buffers. It is 0 if no file states it.
+pub(super) fn kernel_bytes() -> io::Result<u64> {
+    static FOLDERS: OnceLock<Vec<(Version, PathBuf)>> = OnceLock::new();
+    if FOLDERS.get().is_none() {
+        _ = FOLDERS.set(folders(&read_text)?);
+    }
+    for (version, folder) in FOLDERS.get().into_iter().flatten() {
+        if let Some(bytes) = version.read_kernel_bytes(&read_text, folder)? {
+            return Ok(bytes);
+        }
+    }
+    Ok(0)
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned())
+}
+
 fn read_own_limit() -> io::Result<u64> {
-    let bytes = read_limit(&|path| fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned()))?;
+    let bytes = read_limit(&read_text)?;
     let bytes = bytes.min(address_space::usable_bytes().unwrap_or(UNLIMITED));
     // Version 1 reports the absence of a limit as a huge number.
     Ok(if bytes < sys::total_system_bytes() { bytes } else { UNLIMITED })
@@ -67,9 +85,16 @@ fn read_own_limit() -> io::Result<u64> {
 type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<String>;
 
 fn read_limit(read: ReadFile<'_>) -> io::Result<u64> {
+    folders(read)?
+        .iter()
+        .try_fold(UNLIMITED, |lowest, (version, folder)| Ok(lowest.min(version.read_limit(read, folder)?)))
+}
+
+/// Returns the folders that may describe the process's group, each followed by its ancestors.
+fn folders(read: ReadFile<'_>) -> io::Result<Vec<(Version, PathBuf)>> {
     let groups = read_or_empty(read, Path::new("/proc/self/cgroup"))?;
     let mounts = read_or_empty(read, Path::new("/proc/self/mountinfo"))?;
-    let mut lowest = UNLIMITED;
+    let mut folders = Vec::new();
     for version in [Version::One, Version::Two] {
         let group = version.own_group(&groups).unwrap_or(Path::new("/"));
         // A later mount hides an earlier one, so look from the end.
@@ -77,12 +102,10 @@ fn read_limit(read: ReadFile<'_>) -> io::Result<u64> {
         // Some sandboxes put the files in the usual place, whatever mounts they list.
         let usual = (version.usual_mount_point().into(), below(group, Path::new("/")).unwrap_or_default());
         for (mount_point, folder) in mounted.iter().filter(|mounted| **mounted != usual).chain([&usual]) {
-            for ancestor in folder.ancestors() {
-                lowest = lowest.min(version.read_limit(read, &mount_point.join(ancestor))?);
-            }
+            folders.extend(folder.ancestors().map(|ancestor| (version, mount_point.join(ancestor))));
         }
     }
-    Ok(lowest)
+    Ok(folders)
 }
 
 /// Reads a file, and treats a missing or forbidden one as empty.
@@ -130,6 +153,20 @@ impl Version {
         match self {
             Version::One => "/sys/fs/cgroup/memory",
             Version::Two => "/sys/fs/cgroup",
+        }
+    }
+
+    fn read_kernel_bytes(self, read: ReadFile<'_>, folder: &Path) -> io::Result<Option<u64>> {
+        let file = |name: &str| read_or_empty(read, &folder.join(name));
+        match self {
+            // The buffers of TCP sockets do not count towards this version's limit.
+            Version::One => Ok(file("memory.kmem.usage_in_bytes")?.trim().parse().ok()),
+            Version::Two => {
+                let stat = file("memory.stat")?;
+                let field = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+                // Before Linux 5.18, only the parts of `kernel` are listed.
+                Ok(field("sock ").map(|buffers| buffers + field("kernel ").or(field("slab ")).unwrap_or(0)))
+            }
         }
     }
 

@@ -6,6 +6,8 @@ use super::cgroup;
 
 /// This fraction of the limit is for free space in the allocators' pages, which grows with the data and the shards.
 const MARGIN_DIVISOR: usize = 8;
+/// The least headroom, as a fraction of the limit. A node whose data leaves none must still serve its clients.
+const MIN_HEADROOM_DIVISOR: usize = 16;
 /// The program and its stacks.
 pub(super) const FIXED_BYTES: usize = 24 << 20;
 /// A serving shard's ring, receive buffers and partly filled pages.
@@ -21,6 +23,7 @@ const SOCKET_BUFFER_BYTES: usize = 16 << 10;
 const RECEIVE_DIVISOR: usize = 128;
 
 static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+static MEASURED_KERNEL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 pub(crate) fn set_connections(count: usize) {
     if CONNECTIONS.load(Ordering::Relaxed) != count {
@@ -28,34 +31,54 @@ pub(crate) fn set_connections(count: usize) {
     }
 }
 
-/// A memory limit, with the part that the kernel is expected to take.
+/// Reads the memory that the kernel has charged to the container for the connections, in whole MiB.
+pub(super) fn measure_kernel() {
+    // The kernel's figure includes caches of files, which it can drop. So the estimate is an upper bound.
+    let mib = match Margin::now().kernel_bytes >> 20 {
+        0 => 0,
+        most => match cgroup::kernel_bytes() {
+            Ok(bytes) => most.min((bytes >> 20) as usize),
+            Err(_) => return,
+        },
+    };
+    MEASURED_KERNEL_BYTES.store(mib << 20, Ordering::Relaxed);
+}
+
+/// A memory limit, with the part that the kernel takes for the connections.
 #[derive(Clone, Copy)]
 pub(crate) struct Margin {
     pub limit: usize,
-    pub kernel_bytes: usize,
+    /// What the kernel may take in a burst. This estimate lowers the headroom, but evicts nothing.
+    kernel_bytes: usize,
+    pub measured_kernel_bytes: usize,
 }
 
 impl Margin {
     pub(crate) fn now() -> Margin {
         let connections = cgroup::memory_limit().map_or(0, |_| CONNECTIONS.load(Ordering::Relaxed));
-        Margin::of(cgroup::available_bytes() as usize, connections)
+        Margin {
+            measured_kernel_bytes: MEASURED_KERNEL_BYTES.load(Ordering::Relaxed),
+            ..Margin::of(cgroup::available_bytes() as usize, connections)
+        }
     }
 
     pub(super) fn of(limit: usize, connections: usize) -> Margin {
         // Of very many connections, most are idle.
         let buffers = (connections * SOCKET_BUFFER_BYTES).min(limit / MARGIN_DIVISOR);
-        Margin { limit, kernel_bytes: connections * SOCKET_BYTES + buffers }
+        Margin { limit, kernel_bytes: connections * SOCKET_BYTES + buffers, measured_kernel_bytes: 0 }
     }
 
-    /// Returns the memory for the data and for everything in transit.
-    pub(crate) fn usable_bytes(self) -> usize {
-        self.limit.saturating_sub(self.limit / MARGIN_DIVISOR + FIXED_BYTES + self.kernel_bytes)
+    /// Returns the memory for everything in transit beside `data_bytes`.
+    pub(crate) fn headroom_bytes(self, data_bytes: usize) -> usize {
+        let free = self.max_data_bytes().saturating_sub(FIXED_BYTES + self.kernel_bytes + data_bytes);
+        free.max(self.limit / MIN_HEADROOM_DIVISOR)
     }
 
-    /// Returns the size to which a cache evicts: `maxmemory`, less the kernel's part as far as that has no other room.
-    pub(crate) fn eviction_target(self, maxmemory: usize, shards: usize) -> usize {
-        let least = maxmemory.saturating_sub(self.kernel_bytes).max(maxmemory / 2);
-        self.usable_bytes().saturating_sub(shards * SHARD_BYTES).clamp(least, maxmemory)
+    /// Returns the limit for both eviction and OOM: `maxmemory`, less the kernel's measured part as far as that has no
+    /// other room.
+    pub(crate) fn effective_maxmemory(self, maxmemory: usize, shards: usize) -> usize {
+        let least = maxmemory.saturating_sub(self.measured_kernel_bytes).max(maxmemory / 2);
+        self.max_data_bytes().saturating_sub(self.measured_kernel_bytes + shards * SHARD_BYTES).clamp(least, maxmemory)
     }
 
     /// Returns the most data that the node can hold for a moment.
@@ -84,12 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_take_from_the_data_only_in_a_small_container() {
-        let target =
-            |mib: usize, connections| Margin::of(mib << 20, connections).eviction_target((3 * mib) << 18, 4) >> 20;
-        assert_eq!([256, 512, 2048].map(|mib| target(mib, 0)), [192, 384, 1536]);
-        assert_eq!([256, 512, 2048].map(|mib| target(mib, 2048)), [152, 376, 1536]);
-        assert_eq!(target(256, 1_000_000), 96);
+    fn only_measured_memory_lowers_the_limit_of_a_small_container() {
+        let limit = |mib: usize, kernel_mib: usize| {
+            let margin = Margin { measured_kernel_bytes: kernel_mib << 20, ..Margin::of(mib << 20, 10_000) };
+            margin.effective_maxmemory((3 * mib) << 18, 4) >> 20
+        };
+        assert_eq!([256, 512, 2048].map(|mib| limit(mib, 8)), [192, 384, 1536]);
+        assert_eq!([256, 512, 2048].map(|mib| limit(mib, 64)), [152, 376, 1536]);
+        assert_eq!(limit(256, 4000), 96);
     }
 
     #[test]

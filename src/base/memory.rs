@@ -88,7 +88,7 @@ static PUBLISHED: Total = Total(AtomicI64::new(0));
 /// The net change at which a thread updates that sum, and its range.
 static PUBLISHING_STEP: AtomicI64 = AtomicI64::new(MAX_STEP_BYTES as i64);
 const MIN_STEP_BYTES: usize = 4 << 10;
-const MAX_STEP_BYTES: usize = 64 << 10;
+pub(super) const MAX_STEP_BYTES: usize = 64 << 10;
 /// The largest block with a page of its own that was freed since [`take_largest_freed_bytes`].
 static LARGEST_FREED: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
@@ -99,6 +99,16 @@ thread_local! {
     /// thread's life.
     static THREAD_SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
     static SLOT_RELEASER: SlotReleaser = const { SlotReleaser };
+    static IS_PERMANENT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `build`, whose result lives as long as the thread, and gives each of its large blocks a page of its own.
+/// Compaction cannot move such a block, so in a shared page it would keep the freed buffers of a burst resident.
+pub(crate) fn permanently<T>(build: impl FnOnce() -> T) -> T {
+    IS_PERMANENT.set(true);
+    let result = build();
+    IS_PERMANENT.set(false);
+    result
 }
 
 /// Releases the thread's byte counter for reuse when the thread exits.
@@ -138,6 +148,10 @@ unsafe impl GlobalAlloc for Counting {
         let block = unsafe {
             if USE_SYSTEM_ALLOCATOR {
                 System.alloc(layout)
+            } else if layout.size() > MAX_COMPUTED_CLASS_BYTES && IS_PERMANENT.get() {
+                // The padding is never touched, so it takes no memory.
+                MiMalloc
+                    .alloc(Layout::from_size_align_unchecked(layout.size().max(LARGE_BLOCK_BYTES.end), layout.align()))
             } else if has_default_alignment(layout) {
                 mi_malloc(layout.size())
             } else {

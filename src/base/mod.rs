@@ -16,6 +16,7 @@ pub mod margin;
 pub mod memory;
 #[expect(unsafe_code)]
 pub(crate) mod prefetch;
+pub(crate) mod provisional;
 pub(crate) mod random;
 #[expect(unsafe_code)]
 pub(crate) mod relocation;

@@ -1,5 +1,5 @@
 //! Measures resident memory, and runs the thread `memory`, which returns free pages to the operating system and reviews
-//! [huge pages](super::huge_pages). Both can take milliseconds, for which no executor may stall.
+//! [huge pages](super::huge_pages) and the kernel's memory. Each can take milliseconds, for which no executor may stall.
 
 use std::fs::File;
 use std::io;
@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::{huge_pages, memory, sys};
+use super::{huge_pages, margin, memory, sys};
 
-const HUGE_PAGE_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
 static IS_RELEASE_WANTED: AtomicBool = AtomicBool::new(false);
@@ -65,12 +65,13 @@ pub(crate) fn release_in_background() {
 fn run() {
     let mut reviewed = Instant::now();
     loop {
-        thread::park_timeout(HUGE_PAGE_REVIEW_INTERVAL.saturating_sub(reviewed.elapsed()));
+        thread::park_timeout(REVIEW_INTERVAL.saturating_sub(reviewed.elapsed()));
         if IS_RELEASE_WANTED.swap(false, Ordering::Relaxed) {
             memory::release();
         }
-        if reviewed.elapsed() >= HUGE_PAGE_REVIEW_INTERVAL {
+        if reviewed.elapsed() >= REVIEW_INTERVAL {
             huge_pages::review();
+            margin::measure_kernel();
             reviewed = Instant::now();
         }
     }

@@ -3,6 +3,9 @@
 //! It never counts towards `maxmemory`, and is limited by the [`Headroom`] instead. A buffer's count is a value that
 //! lives beside the buffer, so it follows the buffer to other threads and ends when the buffer is freed.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use super::margin::{self, Margin};
@@ -10,11 +13,10 @@ use super::memory::{self, good_size};
 use super::resident::Meter;
 use super::{cgroup, swarm};
 
-/// The least headroom, as a fraction of the limit. A node whose data leaves none must still serve its clients.
-const MIN_HEADROOM_DIVISOR: usize = 16;
-/// The fraction of the limit by which transit may exceed the headroom while the node waits for clients to read.
-const GRACE_DIVISOR: usize = 64;
-const FATAL_GRACES: usize = 4;
+/// The fraction of the limit by which small requests and the oldest waiter may exceed the headroom.
+const OVERDRAFT_DIVISOR: usize = 32;
+/// Credit is small if the room that is left would hold it this many times.
+const SMALL_SHARE_DIVISOR: usize = 16;
 /// The share of a container that one large allocation may fill.
 const MAX_RESIDENT_PERCENT: usize = 95;
 /// A buffer up to this size is allowed without a reading of the headroom.
@@ -118,13 +120,34 @@ pub(crate) fn share_counted(content: Vec<u8>, transit: Transit) -> Bytes {
     Bytes::from_owner(Shared { content, _transit: transit })
 }
 
+/// The sum of all reservations.
+static RESERVED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Headroom that is set aside until this value is dropped.
+#[derive(Default)]
+pub(crate) struct Reservation(usize);
+
+impl Reservation {
+    pub(crate) fn merge(&mut self, mut other: Reservation) {
+        self.0 += std::mem::take(&mut other.0);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if self.0 > 0 {
+            RESERVED_BYTES.fetch_sub(self.0, Relaxed);
+        }
+    }
+}
+
 /// One reading of the memory that the container or machine has beyond the data, less a margin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Headroom {
     pub bytes: usize,
     /// The memory in transit.
     pub used_bytes: usize,
-    grace_bytes: usize,
+    overdraft_bytes: usize,
 }
 
 impl Headroom {
@@ -134,9 +157,8 @@ impl Headroom {
     }
 
     fn of(margin: Margin, data: usize, used_bytes: usize) -> Headroom {
-        let (limit, free) = (margin.limit, margin.usable_bytes().saturating_sub(data));
-        let bytes = free.max(limit / MIN_HEADROOM_DIVISOR).min(swarm::max_headroom_bytes());
-        Headroom { bytes, used_bytes, grace_bytes: limit / GRACE_DIVISOR }
+        let bytes = margin.headroom_bytes(data).min(swarm::max_headroom_bytes());
+        Headroom { bytes, used_bytes, overdraft_bytes: margin.limit / OVERDRAFT_DIVISOR }
     }
 
     /// Returns the bytes that are missing for `wanted_bytes` more.
@@ -150,19 +172,53 @@ impl Headroom {
         self.used_bytes > self.bytes
     }
 
-    /// Returns whether the node can no longer wait for memory to be freed.
+    /// Returns whether more than half of the headroom is in use.
+    #[inline]
+    pub(crate) fn is_tight(self) -> bool {
+        self.used_bytes > self.half()
+    }
+
+    /// Returns whether the node can no longer wait for a replica to free memory.
     pub(crate) fn is_critical(self) -> bool {
-        self.shortage(0) > self.grace_bytes
+        self.shortage(0) > self.overdraft_bytes / 2
     }
 
     /// Returns whether the shortage takes most of the margin, so that the kernel may soon kill the node.
     pub(crate) fn is_fatal(self) -> bool {
-        self.shortage(0) > FATAL_GRACES * self.grace_bytes
+        self.shortage(0) > 2 * self.overdraft_bytes
     }
 
-    /// Returns whether a value of `bytes` may be received. Even an overdue value stops well short of a critical shortage.
-    pub(crate) fn admits_value(self, bytes: usize, is_overdue: bool) -> bool {
-        self.shortage(bytes) <= if is_overdue { self.grace_bytes / 2 } else { 0 }
+    pub(crate) fn with_overdraft(self) -> usize {
+        self.bytes + self.overdraft_bytes
+    }
+
+    pub(crate) fn small_share(self) -> usize {
+        self.bytes / SMALL_SHARE_DIVISOR
+    }
+
+    /// Returns whether `bytes` may be reserved now.
+    pub(crate) fn grants(self, bytes: usize) -> bool {
+        bytes <= self.max_credit(RESERVED_BYTES.load(Relaxed))
+    }
+
+    /// Returns half of the free headroom, so that smaller requests find room after larger ones. Small ones may also use
+    /// the overdraft, and so continue while a slow reader, a replica or a snapshot holds the headroom.
+    fn max_credit(self, reserved_bytes: usize) -> usize {
+        let taken = self.used_bytes + reserved_bytes;
+        let small = self.with_overdraft().saturating_sub(taken) / SMALL_SHARE_DIVISOR;
+        // A simulated shortage leaves the overdraft as it is.
+        let small = if self.bytes == swarm::max_headroom_bytes() { 0 } else { small };
+        small.max(self.bytes.saturating_sub(taken) / 2)
+    }
+
+    pub(crate) fn reserve(self, bytes: usize) -> Option<Reservation> {
+        let add = |reserved| (bytes <= self.max_credit(reserved)).then(|| reserved + bytes);
+        RESERVED_BYTES.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Reservation(bytes))
+    }
+
+    /// Reserves as much of `bytes` as is granted.
+    pub(crate) fn reserve_up_to(self, bytes: usize) -> Reservation {
+        self.reserve(bytes.min(self.max_credit(RESERVED_BYTES.load(Relaxed)))).unwrap_or_default()
     }
 
     /// Returns the part that the stream or a snapshot may keep although clients need it.
@@ -181,6 +237,13 @@ pub(crate) fn may_queue(bytes: usize) -> bool {
 #[inline]
 pub(crate) fn may_allocate(bytes: usize) -> bool {
     (bytes <= SMALL_BYTES || has_room_for(bytes)) && !swarm::refuses_memory()
+}
+
+/// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
+/// those are refused too if the kernel is about to kill the node.
+pub(crate) fn may_extend_reply(bytes: usize) -> bool {
+    may_allocate(bytes)
+        && (bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR || !Headroom::now().is_fatal() || has_room_for(bytes))
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.
@@ -220,5 +283,12 @@ mod tests {
         assert_eq!([0, 384, 600].map(|data| at(data, 0).bytes >> 20), [424, 40, 32]);
         let states = [40, 41, 49].map(|transit| (at(384, transit).is_exhausted(), at(384, transit).is_critical()));
         assert_eq!(states, [(false, false), (true, false), (true, true)]);
+    }
+
+    #[test]
+    fn small_requests_get_credit_when_large_ones_have_taken_theirs() {
+        let at = |transit: usize| Headroom::of(Margin::of(512 << 20, 0), 384 << 20, transit << 20);
+        assert_eq!([0, 30, 40, 52, 56].map(|transit| at(transit).max_credit(0) >> 10), [20480, 5120, 1024, 256, 0]);
+        assert_eq!(at(10).max_credit(20 << 20), at(30).max_credit(0));
     }
 }

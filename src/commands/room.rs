@@ -2,7 +2,7 @@
 //! eviction, so the check of `maxmemory` before the command is not enough.
 //!
 //! Invariants
-//! - No such write takes the data beyond the [ceiling](Room::ceiling), whatever ran before it or runs on other shards.
+//! - No such write takes the data beyond the [`ceiling`], whatever ran before it or runs on other shards.
 //! - Growth counts from the moment it is allowed: as a promise at first, and then as allocated memory.
 //! - A primary's command is never refused.
 
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Ctx, Error, Outcome};
 use crate::base::margin::Margin;
-use crate::base::{cgroup, memory};
+use crate::base::{cgroup, memory, provisional};
 use crate::types::{Growth, MemoryLimit, lazy_free};
 
 /// Growth up to this size is not checked, because reading the node's memory use costs a cache miss per shard.
@@ -73,13 +73,17 @@ impl Room {
     #[inline]
     pub(super) fn reserve(ctx: &Ctx<'_>, bytes: usize) -> Result<Room, Error> {
         let room = Room::of(ctx);
-        if !room.begin_step(bytes) || room.promise(bytes, room.ceiling()) { Ok(room) } else { Err(Error::OutOfMemory) }
+        if !room.begin_step(bytes) || room.promise(bytes, ceiling(room.limit)) {
+            Ok(room)
+        } else {
+            Err(Error::OutOfMemory)
+        }
     }
 
     /// Checks that a result of about `bytes`, which is already in memory, may be stored.
     pub(super) fn check_result(ctx: &Ctx<'_>, bytes: usize) -> Outcome {
         let room = Room::of(ctx);
-        let fits = !room.begin_step(bytes) || room.promise(0, room.ceiling());
+        let fits = !room.begin_step(bytes) || room.promise(0, ceiling(room.limit));
         if fits { Ok(()) } else { Err(Error::OutOfMemory) }
     }
 
@@ -92,7 +96,7 @@ impl Room {
         }
         let MemoryLimit { maxmemory, evicts, can_shrink, .. } = self.limit;
         let is_small = self.added_bytes.get() - self.carried_bytes <= MAX_SMALL_GROWTH_BYTES;
-        let max_bytes = if is_small || evicts || can_shrink { self.ceiling() } else { maxmemory };
+        let max_bytes = if is_small || evicts || can_shrink { ceiling(self.limit) } else { maxmemory };
         (is_small || growth.total_bytes <= maxmemory) && self.promise(growth.added_bytes, max_bytes)
     }
 
@@ -111,21 +115,6 @@ impl Room {
         self.limit.maxmemory > 0
     }
 
-    /// Returns the most data that the node may hold until eviction catches up.
-    ///
-    /// Twice `maxmemory` lets a full cache take any value that fits in it. In a container, half of the memory above
-    /// `maxmemory` stays free. An earlier excess that eviction will end does not count, as far as the memory reaches.
-    fn ceiling(&self) -> usize {
-        let MemoryLimit { maxmemory, can_shrink, base_bytes, .. } = self.limit;
-        let above = cgroup::memory_limit().map_or(0, |limit| (limit as usize).saturating_sub(maxmemory));
-        let usual = maxmemory.saturating_add(if above == 0 { maxmemory } else { maxmemory.min(above / 2) });
-        if !can_shrink || base_bytes <= maxmemory {
-            return usual;
-        }
-        let reach = Margin::now().max_data_bytes().saturating_sub(memory::transit_bytes());
-        usual.max(reach.min(base_bytes + maxmemory))
-    }
-
     /// Promises `bytes` to this command, unless the data and all promises would then exceed `max_bytes`.
     fn promise(&self, bytes: usize, max_bytes: usize) -> bool {
         self.release();
@@ -138,7 +127,7 @@ impl Room {
     #[inline]
     fn release(&self) {
         if self.promised_bytes.get() > 0 {
-            memory::settle();
+            provisional::settle();
             PROMISED_BYTES.fetch_sub(self.promised_bytes.take(), Ordering::Release);
         }
     }
@@ -149,6 +138,21 @@ impl Drop for Room {
     fn drop(&mut self) {
         self.release();
     }
+}
+
+/// Returns the most data that the node may hold until eviction catches up.
+///
+/// Twice `maxmemory` lets a full cache take any value that fits in it. In a container, half of the memory above
+/// `maxmemory` stays free. An earlier excess that eviction will end does not count, as far as the memory reaches.
+pub(crate) fn ceiling(limit: MemoryLimit) -> usize {
+    let MemoryLimit { maxmemory, can_shrink, base_bytes, .. } = limit;
+    let above = cgroup::memory_limit().map_or(0, |limit| (limit as usize).saturating_sub(maxmemory));
+    let usual = maxmemory.saturating_add(if above == 0 { maxmemory } else { maxmemory.min(above / 2) });
+    if !can_shrink || base_bytes <= maxmemory {
+        return usual;
+    }
+    let reach = Margin::now().max_data_bytes().saturating_sub(memory::transit_bytes());
+    usual.max(reach.min(base_bytes + maxmemory))
 }
 
 /// Returns the bytes that count towards `maxmemory`, including those that the running block or script has stored.

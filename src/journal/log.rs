@@ -14,6 +14,7 @@ use std::ops::Range;
 use super::backlog::{MAX_COPY_BYTES, MIN_BLOCK_BYTES, wastes_capacity};
 use super::packed::Packed;
 pub use super::sequencer::Sequencer;
+use crate::base::provisional::Provisional;
 use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 use crate::resp::{Args, write_command};
@@ -98,7 +99,7 @@ impl LogBatch {
 
     /// Appends the writes of a MULTI block or script. Several commands are wrapped in MULTI and EXEC.
     #[inline]
-    pub fn append_block(&mut self, LogBlock { writes, count }: &LogBlock) {
+    pub fn append_block(&mut self, LogBlock { writes, count, .. }: &LogBlock) {
         let (Some(first), Some(last)) = (writes.runs.first(), writes.runs.last()) else { return };
         if *count > 1 {
             self.words(first.db.into(), &[b"MULTI"]);
@@ -154,6 +155,8 @@ impl LogBatch {
 pub struct LogBlock {
     writes: LogBatch,
     count: usize,
+    /// The data that the writes have added.
+    growth: Provisional,
 }
 
 /// A position between two commands of a [`LogBlock`].
@@ -164,6 +167,12 @@ pub struct LogMark {
 }
 
 impl LogBlock {
+    /// Lets the data that the block has stored so far count towards `maxmemory`. Dropping the block does that too.
+    #[inline]
+    pub(crate) fn count_growth(&mut self) {
+        self.growth = Provisional::default();
+    }
+
     pub fn bytes(&self) -> usize {
         self.writes.bytes.len()
     }
@@ -278,7 +287,7 @@ impl Log {
 
     /// Starts or resumes collecting the writes of a MULTI block or script. Further commands are appended to `block`.
     pub fn begin_block(&mut self, block: LogBlock) {
-        self.block = Some(block);
+        self.block.insert(block).growth.resume();
     }
 
     /// Whether the writes of a MULTI block or script are being collected.
@@ -295,7 +304,9 @@ impl Log {
 
     /// Stops collecting the writes of a MULTI block or script, and returns them.
     pub fn leave_block(&mut self) -> LogBlock {
-        self.block.take().unwrap_or_default()
+        let mut block = self.block.take().unwrap_or_default();
+        block.growth.suspend();
+        block
     }
 
     /// Logs the collected writes of a MULTI block or script, unless the log has been turned off meanwhile.

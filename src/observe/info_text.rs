@@ -178,6 +178,7 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "active_defrag_running": "{}", memory.defrag_cpu_percent;
         "lazyfree_pending_objects": "{}", memory.lazyfree_pending_objects;
         "lazyfreed_objects": "{}", memory.lazyfreed_objects;
+        "effective_maxmemory": "{}", memory.effective_maxmemory;
         "compressed_values": "{}", memory.compression.values;
         "compressed_values_bytes": "{}", memory.compression.stored_bytes;
         "compression_saved_bytes": "{}", memory.compression.saved_bytes;

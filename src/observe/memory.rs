@@ -41,6 +41,8 @@ pub(crate) struct MemoryInfo {
     pub allocator_resident: u64,
     pub total_system: u64,
     pub maxmemory: u64,
+    /// The limit for eviction and OOM, which a container may lower.
+    pub effective_maxmemory: u64,
     /// The value of `maxmemory-policy`.
     pub maxmemory_policy: &'static str,
     /// The allocator's name and version.

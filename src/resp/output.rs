@@ -147,7 +147,7 @@ impl Out {
             return false;
         }
         // The buffer doubles, and is copied once more if its client is on another shard.
-        let fits = transit::may_allocate(3 * self.buf.len() + bytes);
+        let fits = transit::may_extend_reply(3 * self.buf.len() + bytes);
         if fits {
             self.grow(bytes);
         } else {

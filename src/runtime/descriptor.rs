@@ -56,8 +56,17 @@ pub(super) fn is_transient_accept_error(error: &io::Error) -> bool {
 
 /// Returns the number of bytes waiting in the socket's receive queue.
 pub fn unread_bytes(fd: RawFd) -> usize {
+    queue_bytes(fd, libc::FIONREAD)
+}
+
+/// Returns the number of bytes in the socket's send queue that the peer has not received.
+pub(crate) fn unsent_bytes(fd: RawFd) -> usize {
+    queue_bytes(fd, libc::TIOCOUTQ)
+}
+
+fn queue_bytes(fd: RawFd, request: libc::Ioctl) -> usize {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the kernel writes one `c_int` to the local `bytes`, or nothing on failure.
-    unsafe { libc::ioctl(fd, libc::FIONREAD, &raw mut bytes) };
+    unsafe { libc::ioctl(fd, request, &raw mut bytes) };
     usize::try_from(bytes).unwrap_or(0)
 }

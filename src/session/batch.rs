@@ -36,6 +36,8 @@ pub(crate) struct Origin {
     /// Whether the client is classified as heavy, because it sends long pipelines or slow commands (see `usage.rs`).
     /// Commands of other clients may then run before this command.
     pub heavy: bool,
+    /// Whether the command has already waited for the credit for its reply.
+    pub has_credit: bool,
     pub routing: Routing,
 }
 
@@ -264,6 +266,7 @@ mod tests {
             routing: Routing::default(),
             from_primary: false,
             heavy: false,
+            has_credit: false,
         };
         let frames: [&[u8]; 2] = [b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n12\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nb\r\n"];
         let mut large = OwnedArgs::from_iter(["SET", "c"]);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::batch::Origin;
+use super::credit::Credit;
 use super::hold::{Hold, Withheld};
 use super::limits::MAX_IN_FLIGHT_BYTES;
 use super::multi::{Multi, Running};
@@ -40,8 +41,6 @@ pub(crate) struct Input {
     /// Whether the client's input has reached end of file.
     pub ended: bool,
     pub step: ReceiveStep,
-    /// Whether the client is in its shard's queue for receiving a long request.
-    pub is_queued: bool,
 }
 
 impl Input {
@@ -108,7 +107,7 @@ impl PauseReason {
     pub(crate) const BLOCKED: PauseReason = PauseReason(1 << 9);
     /// The connection is being handed over to the control executor.
     pub(crate) const LEAVING: PauseReason = PauseReason(1 << 10);
-    /// Eviction must free memory for the next command.
+    /// The next command waits for eviction, or for the credit for its reply.
     pub(crate) const MEMORY: PauseReason = PauseReason(1 << 11);
     /// The client's next command reads data that pending replicated writes from the primary may change.
     pub(crate) const STREAM: PauseReason = PauseReason(1 << 12);
@@ -261,6 +260,8 @@ pub(crate) struct Output {
     pub sending_bytes: usize,
     /// The time at which the send in flight started or last made progress.
     pub sent_ms: u64,
+    /// The output in the kernel's buffer when the node last checked whether the client reads.
+    pub kernel_bytes: usize,
     /// The time at which the current pipeline started executing, if all its commands arrived together.
     pub pipeline_began_ms: Option<u64>,
     /// Whether the client is in the shard's list of clients whose output is to be flushed.
@@ -277,7 +278,7 @@ pub(crate) struct Output {
     /// Whether the connection has failed. The input that has arrived still runs, and the output is dropped.
     pub is_broken: bool,
     /// The bytes that the client has written since its socket last took output.
-    pub credit_bytes: usize,
+    pub written_bytes: usize,
     /// Whether the client is in the shard's list of sockets to read again.
     pub is_polled: bool,
     /// When the client was last seen waiting for the node while headroom was short.
@@ -323,6 +324,7 @@ pub(crate) struct Client {
     pub placement: Placement,
     pub block: MultiState,
     pub output: Output,
+    pub credit: Credit,
     /// The reasons why the next command cannot run yet.
     pub paused_by: PauseReason,
     /// The command that the client is blocked on.
@@ -352,7 +354,10 @@ pub(crate) struct Client {
 impl Client {
     /// Returns whether a command of the client waits for the node, as opposed to a key or the client itself.
     pub(crate) fn waits_for_node(&self) -> bool {
-        (self.paused_by.any() || !self.output.replies.is_empty() || self.output.cold.is_some())
+        (self.paused_by.any()
+            || !self.output.replies.is_empty()
+            || self.output.cold.is_some()
+            || self.credit.awaits_input)
             && self.blocked.is_none()
             && self.output.sending_bytes == 0
     }
@@ -391,6 +396,7 @@ impl Client {
             muted: false,
             sending_bytes: 0,
             sent_ms: now_ms,
+            kernel_bytes: 0,
             pipeline_began_ms: None,
             queued: false,
             held_back: HeldBackOn::Nowhere,
@@ -398,7 +404,7 @@ impl Client {
             missed_invalidations: false,
             overflow: Overflow::None,
             is_broken: false,
-            credit_bytes: 0,
+            written_bytes: 0,
             is_polled: false,
             held_ms: 0,
             charged_bytes: 0,
@@ -412,6 +418,7 @@ impl Client {
             placement: Placement::default(),
             block: MultiState::default(),
             output,
+            credit: Credit::default(),
             paused_by: PauseReason::default(),
             blocked: None,
             has_awaited_moves: false,
@@ -464,6 +471,7 @@ impl Client {
             routing: self.routing,
             from_primary: self.session.modes.from_primary,
             heavy: self.is_heavy(),
+            has_credit: false,
         }
     }
 

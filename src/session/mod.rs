@@ -11,6 +11,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod client;
+pub(crate) mod credit;
 pub(crate) mod hold;
 pub(crate) mod limits;
 pub(crate) mod multi;

@@ -107,19 +107,13 @@ pub const MIN_OUTPUT_PAUSE_BYTES: usize = 32 * 1024;
 pub(crate) const UNREAD_OUTPUT_DIVISOR: usize = 8;
 /// The fraction of the unspent part that one client may take.
 pub(crate) const PAUSE_DIVISOR: usize = 4;
-/// The change in a shard's memory in transit at which it reads the node's headroom again.
-pub(crate) const HEADROOM_STEP_BYTES: u64 = 128 * 1024;
+/// The least credit that a request takes, and the largest reply that needs none. A shard also reads the node's headroom
+/// again when its memory in transit has changed by this much.
+pub const MIN_CREDIT_BYTES: usize = 128 * 1024;
 /// The interval between two checks of a socket that is not read until its client stalls or headroom is freed.
 pub(crate) const INPUT_POLL: Duration = Duration::from_millis(2);
-/// A large value waits for headroom for at most this long, and only while less than this fraction of it has arrived.
-pub(crate) const MAX_VALUE_WAIT_MS: u64 = 30_000;
-pub(crate) const WAITING_VALUE_DIVISOR: usize = 4;
-
-/// The clients per shard whose long requests are received at once while the headroom is tight, and the time after which
-/// one of them no longer counts.
-pub const MIN_INTAKE_PLACES: usize = 4;
-pub const MAX_INTAKE_PLACES: usize = 1024;
-pub const INTAKE_PLACE_MS: u64 = 100;
+/// The longest time that a large value with credit waits for memory.
+pub const MAX_VALUE_WAIT_MS: u64 = 30_000;
 
 /// The output of one tick after which further clients wait for the next, as a fraction of `maxmemory` and at least. It
 /// includes the estimated replies of the sequenced commands in flight.
@@ -134,8 +128,7 @@ pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
 
 /// The time without progress after which a client counts as not reading, rather than as slow.
 pub const STALLED_MS: u64 = 10;
-/// The time without progress after which such a client may be closed. The kernel reports progress only when a third of
-/// the send buffer is free, so this spares clients that read more than about 1.5 MB per second.
+/// The time without progress after which such a client may be closed.
 pub const CLOSABLE_AFTER_MS: u64 = 1000;
 
 /// The least effective `maxmemory-clients`, as in Redis. With less, no client could correct the setting.
@@ -321,6 +314,18 @@ pub const MIN_BACKLOG_BYTES: usize = 12 << 20;
 /// Has no effect.
 #[deprecated(note = "the headroom limits the memory of clients")]
 pub const LONG_PIPELINE_BYTES: usize = 72 << 20;
+
+/// Has no effect.
+#[deprecated(note = "requests take credit from the headroom")]
+pub const MIN_INTAKE_PLACES: usize = 4;
+
+/// Has no effect.
+#[deprecated(note = "requests take credit from the headroom")]
+pub const MAX_INTAKE_PLACES: usize = 1024;
+
+/// Has no effect.
+#[deprecated(note = "requests take credit from the headroom")]
+pub const INTAKE_PLACE_MS: u64 = 100;
 
 /// Former name of [`MAX_PENDING_REPLIES`].
 #[deprecated(note = "use `MAX_PENDING_REPLIES`")]

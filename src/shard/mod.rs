@@ -284,7 +284,7 @@ impl Service for Shard {
                 .tick
                 .waits_for_bundles(self.env.now.steady_ms, self.sequenced.expected_reply_bytes())
                 || !has_turns && self.awaits_heavy_runs();
-            if waits || self.client_memory.tick.is_resting() { io.poll_soon() } else { io.tick_again() }
+            if waits { io.poll_soon() } else { io.tick_again() }
         }
         if self.sequenced.has_ready() {
             io.tick_again();

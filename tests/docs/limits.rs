@@ -131,20 +131,29 @@ fn clients() -> Table {
             bytes(shard::STALLED_INPUT_BYTES),
             "Its socket is not read until it can resume, so TCP holds the sender back.",
         )
-        .row("unread replies", directive("client-output-buffer-limit"), CLOSED)
+        .row("unread replies and messages (`omem`), shared ones in full", directive("client-output-buffer-limit"), CLOSED)
         .row(
             "unread replies, if that limit and `maxmemory-clients` are off",
             format!("{} to {}", bytes(shard::MIN_OUTPUT_PAUSE_BYTES), bytes(shard::OUTPUT_PAUSE_BYTES)),
-            "The client's further commands [are postponed](memory.md#clients).",
+            "The client's further commands are postponed until it reads, writes more than its replies take, or closes.",
         )
         .row("postponed commands", directive("client-query-buffer-limit"), "They run.")
         .row(
-            "while half of the headroom is in use: size of a short request; longer ones that a shard receives at once",
-            format!("{}; {} to {}", bytes(runtime::FIRST_RECEIVE_BYTES), shard::MIN_INTAKE_PLACES, shard::MAX_INTAKE_PLACES),
-            format!("Further ones wait in their sockets. A slow client stops counting after {} ms.", shard::INTAKE_PLACE_MS),
+            "a request and a reply that need no credit, once half of [the headroom](memory.md#headroom) may be in use",
+            format!("{}; {}", bytes(runtime::FIRST_RECEIVE_BYTES), bytes(shard::MIN_CREDIT_BYTES)),
+            "A larger one reserves at most half of the free headroom, or waits. The oldest may always finish.",
         )
-        .row("all memory in transit", "[the headroom](memory.md#headroom)", "The node closes the largest stalled client and logs it.")
-        .row("memory of all clients", directive("maxmemory-clients"), "The node closes the largest and logs it.")
+        .row("wait of a large value for memory", format!("{} s", shard::MAX_VALUE_WAIT_MS / 1000), CLOSED)
+        .row(
+            "memory in transit beyond the headroom",
+            "1/16 of the memory",
+            "The node closes the largest clients, even if they read, and logs it.",
+        )
+        .row(
+            &format!("memory of all clients (`tot-mem`), at least {}", bytes(shard::MIN_MAXMEMORY_CLIENTS_BYTES)),
+            directive("maxmemory-clients"),
+            "The node closes the largest and logs it.",
+        )
         .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
         .row(
             "replies that one connection awaits from other shards; size of their requests",

@@ -34,6 +34,7 @@ mod metrics;
 mod miss_ratio;
 mod peer_directives;
 mod pinning;
+mod pressure;
 mod protocol;
 mod reply_order;
 mod sessions;

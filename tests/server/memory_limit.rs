@@ -17,14 +17,14 @@ const MIB: u64 = 1 << 20;
 const WARNING: &str = "The kernel kills the node";
 
 /// A folder that replaces `/sys/fs/cgroup` in a server's own mount namespace.
-struct Container {
+pub(crate) struct Container {
     folder: TempDir,
     limit_file: &'static str,
 }
 
 impl Container {
     /// Returns one container for each cgroup version, or none if this machine forbids the namespaces.
-    fn of_each_version(bytes: u64) -> Vec<Container> {
+    pub(crate) fn of_each_version(bytes: u64) -> Vec<Container> {
         let empty = TempDir::new();
         let probe =
             Command::new("unshare").args(["-rm", "mount", "--bind"]).arg(empty.path()).arg("/sys/fs/cgroup").output();
@@ -42,12 +42,23 @@ impl Container {
     }
 
     fn set_limit(&self, bytes: u64) {
-        let new = self.folder.path().join("new");
-        fs::write(&new, format!("{bytes}\n")).unwrap();
-        fs::rename(new, self.folder.path().join(self.limit_file)).unwrap();
+        self.write(self.limit_file, &format!("{bytes}\n"));
     }
 
-    fn start(&self, args: &[&str]) -> Server {
+    pub(crate) fn set_kernel_bytes(&self, bytes: u64) {
+        match self.limit_file {
+            "memory.max" => self.write("memory.stat", &format!("anon 1\nkernel {0}\nslab 1\nsock {0}\n", bytes / 2)),
+            _ => self.write("memory/memory.kmem.usage_in_bytes", &format!("{bytes}\n")),
+        }
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        let new = self.folder.path().join("new");
+        fs::write(&new, text).unwrap();
+        fs::rename(new, self.folder.path().join(file)).unwrap();
+    }
+
+    pub(crate) fn start(&self, args: &[&str]) -> Server {
         let script = r#"mount --bind "$0" /sys/fs/cgroup && exec "$@""#;
         let wrapper = ["unshare", "-rm", "sh", "-c", script, self.folder.path().to_str().unwrap()];
         Launch::basalt().through(&wrapper).args(args).start()
@@ -220,6 +231,8 @@ fn a_burst_waits_in_its_sockets_and_costs_no_connection() {
         clients.iter_mut().for_each(|client| (0..2).for_each(|_| assert_eq!(client.read().unwrap().text(), "OK")));
         assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
         // The kernel's memory for the connections has no other room.
+        clients.extend((0..400).map(|_| server.conn()));
+        container.set_kernel_bytes(12 * MIB);
         wait_until_data_fits(&mut conn, 40 * MIB);
     }
 }

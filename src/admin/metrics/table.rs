@@ -114,6 +114,7 @@ pub(super) const INFO: &[Metric] = &[
     gauge("lazyfreed_objects", "redis_lazyfreed_objects"),
     gauge("compressed_values", "basalt_compressed_values"),
     gauge("compressed_values_bytes", "basalt_compressed_values_bytes"),
+    gauge("effective_maxmemory", "basalt_effective_maxmemory_bytes"),
     gauge("compression_saved_bytes", "basalt_compression_saved_bytes"),
     // Persistence
     gauge("loading", "redis_loading_dump_file"),

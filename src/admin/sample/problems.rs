@@ -127,12 +127,19 @@ fn states(now: &InfoSnapshot) -> Vec<Problem> {
         ),
     ];
     let loading = (now.text("loading") == "1", "Commands are refused while the data loads", "Wait for the load.");
+    let lowered = (
+        (1.0..now.number("maxmemory")).contains(&now.number("effective_maxmemory")),
+        "Connections take memory from the data, so the limit is below maxmemory",
+        "Give the container more memory, or use fewer connections.",
+    );
     let tier = [
         (now.text("tier_failing") == "1", "The SSD tier cannot write", CHECK_TIER),
         (now.text("tier_full") == "1", "The SSD tier is full", "Raise tier-size, or delete keys."),
     ];
-    let all =
-        failed.chain([loading]).chain(tier).chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
+    let all = failed
+        .chain([loading, lowered])
+        .chain(tier)
+        .chain(links.into_iter().filter(|_| now.text("group_state").is_empty()));
     all.filter(|(applies, ..)| *applies).map(|(_, text, remedy)| Problem { text: format!("{text}."), remedy }).collect()
 }
 
@@ -159,6 +166,8 @@ mod tests {
             "Writers wait for the append-only file (50.0 % of the time)."
         );
         assert_eq!(at(200, "role:master\nsync_full:1"), "", "a backup is no replica");
+        assert_eq!(at(200, "maxmemory:9\neffective_maxmemory:9"), "");
+        assert!(at(200, "maxmemory:9\neffective_maxmemory:8").ends_with("the limit is below maxmemory."));
         assert!(at(201, "role:master\nreplica_disconnections:1").starts_with("This primary has lost its replicas."));
     }
 }

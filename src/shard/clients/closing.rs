@@ -5,6 +5,7 @@ use std::os::fd::RawFd;
 
 use tracing::{info, warn};
 
+use super::evicting::is_stalled;
 use crate::net;
 use crate::runtime::SocketId;
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
@@ -66,7 +67,10 @@ impl Shard {
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
         let (mut unfinished, mut stalled) = (Vec::new(), Vec::new());
         for connection in self.clients.sweep() {
-            let Connection { input, client } = &*connection;
+            let client = &mut connection.client;
+            if (client.credit.grant.is_some() || client.output.sending_bytes > 0) && is_stalled(io, client, now_ms) {
+                client.credit.grant = None;
+            }
             let silent_ms =
                 now_ms.saturating_sub(client.traffic.active_ms.max(client.output.sent_ms).max(client.output.held_ms));
             let waits_for_node =
@@ -74,7 +78,7 @@ impl Shard {
             let exempt = client.is_listening()
                 || client.blocked.is_some()
                 || waits_for_node
-                || input.is_queued
+                || client.credit.awaits_input
                 || client.session.modes.from_primary;
             if timeout_ms > 0 && silent_ms > timeout_ms && !exempt {
                 idle.push(client.socket);

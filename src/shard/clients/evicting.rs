@@ -1,5 +1,5 @@
 //! Client eviction: closes the node's largest clients when all clients together exceed `maxmemory-clients`, or when the
-//! headroom is exhausted. In the second case, a client that makes progress is spared unless the node is in danger.
+//! headroom is short. In the second case, a client must hold memory and have stalled, unless the shortage is fatal.
 //!
 //! The shard that notices the excess asks all shards for their largest clients, and then has them closed.
 //!
@@ -14,13 +14,14 @@ use std::sync::atomic::Ordering;
 
 use tracing::{info, warn};
 
+use super::intake::request_bytes;
 use super::memory::{ClientMemory, input_bytes, total_bytes};
 use crate::base::memory;
 use crate::pubsub::Registry;
-use crate::runtime::{Core, ExecutorId, SocketId};
+use crate::runtime::{Core, ExecutorId, SocketId, unsent_bytes};
 use crate::session::client::{Client, Connection};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS};
+use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS, STALLED_MS};
 use crate::shard::mesh::tasks::on_each;
 use crate::shard::pipeline::admission::acl::loggable_line;
 use crate::shard::server::describe_connection;
@@ -29,53 +30,64 @@ use crate::types::retired;
 
 /// A smaller client is never closed for headroom.
 const MIN_CLOSED_BYTES: usize = 16 << 10;
-/// A smaller client that makes progress is closed only for a fatal shortage. Its memory is about to be free.
-const MIN_CLOSED_ACTIVE_BYTES: usize = 256 << 10;
 
 /// The reason for closing clients.
 #[derive(Clone, Copy)]
 enum Excess {
     /// All clients together may exceed `maxmemory-clients`.
     Total { limit: usize },
-    /// The headroom of `size` lacks `bytes`. Clients that make progress are closed from `min_active_bytes` on.
-    Headroom { size: usize, bytes: usize, min_active_bytes: usize },
+    /// The headroom of `size` lacks `bytes`. Only a fatal shortage closes clients that make progress.
+    Headroom { size: usize, bytes: usize, is_fatal: bool },
 }
 
 impl Excess {
     #[inline]
     fn find(env: &Env, memory: &ClientMemory) -> Option<Excess> {
-        let (limit, bytes) = (memory.limits.total, memory.headroom.shortage(memory.unread.wanted_bytes));
+        let bytes = memory.headroom.shortage(memory.unread.wanted_bytes.max(memory.credit.overdue_bytes));
         if bytes > 0 {
-            return Some(Excess::Headroom {
-                size: memory.headroom.bytes,
-                bytes,
-                min_active_bytes: match memory.headroom {
-                    headroom if headroom.is_fatal() => 0,
-                    headroom if headroom.is_critical() => MIN_CLOSED_ACTIVE_BYTES,
-                    _ => usize::MAX,
-                },
-            });
+            return Some(Excess::Headroom { size: memory.headroom.bytes, bytes, is_fatal: memory.headroom.is_fatal() });
         }
+        let limit = memory.limits.total;
         (limit > 0 && env.shared.clients.totals.bytes.load(Ordering::Relaxed) > limit)
             .then_some(Excess::Total { limit })
     }
 
-    fn may_close(self, client: &Client, bytes: usize, now_ms: u64) -> bool {
+    /// Returns the part of the excess that closing a client would free.
+    fn bytes_of(self, registry: &Registry, Connection { input, client }: &Connection) -> usize {
+        match self {
+            Excess::Total { .. } => total_bytes(registry, input_bytes(input), client),
+            Excess::Headroom { .. } => request_bytes(input, client) + client.output_bytes(),
+        }
+    }
+
+    fn may_close(self, client: &Client, is_stalled: bool) -> bool {
         let is_spared = match self {
             Excess::Total { .. } => client.session.no_evict,
-            Excess::Headroom { min_active_bytes, .. } => bytes < min_active_bytes && !is_stalled(client, now_ms),
+            Excess::Headroom { is_fatal, .. } => !is_fatal && !is_stalled,
         };
         !is_spared && !client.disconnected && client.replica_handover.is_none()
     }
 }
 
 /// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
-fn is_stalled(client: &Client, now_ms: u64) -> bool {
-    let since_ms = match client.output.sending_bytes {
-        0 => client.traffic.active_ms.max(client.output.held_ms),
-        _ => client.output.sent_ms,
-    };
-    now_ms.abs_diff(since_ms) >= CLOSABLE_AFTER_MS
+pub(super) fn is_stalled(io: &mut ShardIo, client: &mut Client, now_ms: u64) -> bool {
+    if client.waits_for_node() {
+        client.output.held_ms = now_ms;
+    }
+    let output = &mut client.output;
+    if output.sending_bytes == 0 {
+        // After a slow command, the shard may not have seen the client's input yet.
+        return now_ms.abs_diff(client.traffic.active_ms.max(output.held_ms)) >= CLOSABLE_AFTER_MS
+            && !(io.is_receiving(client.socket) && io.unread_bytes(client.socket) > 0);
+    }
+    // A send reports progress only when a third of the kernel's buffer is free, which can take a slow reader seconds.
+    if now_ms.abs_diff(output.sent_ms) >= STALLED_MS {
+        let kernel_bytes = io.fd(client.socket).map_or(0, unsent_bytes);
+        if std::mem::replace(&mut output.kernel_bytes, kernel_bytes) != kernel_bytes {
+            output.sent_ms = now_ms;
+        }
+    }
+    now_ms.abs_diff(output.sent_ms) >= CLOSABLE_AFTER_MS
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,19 +110,23 @@ struct Survey {
     candidates: Vec<Candidate>,
 }
 
-fn survey_clients(env: &Env, clients: &mut ClientTable, registry: &Registry, excess: Excess) -> Survey {
+fn survey_clients(
+    env: &Env,
+    clients: &mut ClientTable,
+    registry: &Registry,
+    io: &mut ShardIo,
+    excess: Excess,
+) -> Survey {
     let (mut survey, now_ms) = (Survey::default(), env.now.steady_ms);
-    for Connection { input, client } in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
-        if client.waits_for_node() || input.is_queued {
-            client.output.held_ms = now_ms;
-        }
-        let bytes = total_bytes(registry, input_bytes(input), client);
+    for connection in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
+        let bytes = excess.bytes_of(registry, connection);
+        let client = &mut connection.client;
+        let is_stalled = bytes >= MIN_CLOSED_BYTES && is_stalled(io, client, now_ms);
         survey.bytes += bytes;
         survey.largest = survey.largest.max(bytes);
-        survey.stalled += if bytes >= MIN_CLOSED_BYTES && is_stalled(client, now_ms) { bytes } else { 0 };
-        // Large values were admitted when they had room, and end with their command.
-        if excess.may_close(client, bytes - input.parser.held_bytes(), now_ms) {
-            let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled(client, now_ms);
+        survey.stalled += if is_stalled { bytes } else { 0 };
+        if excess.may_close(client, is_stalled) {
+            let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled;
             survey.candidates.push(Candidate { bytes, shard: env.id, socket: client.socket, is_active });
         }
     }
@@ -155,8 +171,8 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     };
     while let Some(excess) = core.with(find) {
         let live = core.with(|shard, _| shard.env.live.clone());
-        let survey = move |shard: &mut Shard, _: &mut ShardIo| {
-            survey_clients(&shard.env, &mut shard.clients, shard.pubsub.registry(), excess)
+        let survey = move |shard: &mut Shard, io: &mut ShardIo| {
+            survey_clients(&shard.env, &mut shard.clients, shard.pubsub.registry(), io, excess)
         };
         let chosen = choose(excess, on_each(&core, &live, survey).await);
         if !chosen.is_empty() {
@@ -204,17 +220,20 @@ impl Shard {
         }
         self.client_memory.charge(&self.env, self.pubsub.registry(), connection);
         let (client, limit) = (&connection.client, self.client_memory.limits.total);
-        let evicts = client.output.charged_bytes > limit
-            && Excess::Total { limit }.may_close(client, limit, self.env.now.steady_ms);
+        let evicts = client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, false);
         if evicts {
             self.report_eviction(io, connection, Excess::Total { limit });
         }
         evicts
     }
 
-    /// Closes a chosen client, unless it has left or become exempt meanwhile.
+    /// Closes a chosen client, unless it has left, become exempt or freed most of its memory meanwhile.
     fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
-        if self.clients.get(socket).is_some_and(|client| excess.may_close(client, bytes, self.env.now.steady_ms)) {
+        let Some(connection) = self.clients.get_mut(socket) else { return };
+        let is_stalled = is_stalled(io, &mut connection.client, self.env.now.steady_ms);
+        if excess.may_close(&connection.client, is_stalled)
+            && excess.bytes_of(self.pubsub.registry(), connection) > bytes / 2
+        {
             self.with_connection(socket, |shard, connection| shard.report_eviction(io, connection, excess));
             self.close(io, socket);
         }
@@ -226,7 +245,7 @@ impl Shard {
         self.report_eviction(
             io,
             connection,
-            Excess::Headroom { size: self.client_memory.headroom.bytes, bytes: 0, min_active_bytes: 0 },
+            Excess::Headroom { size: self.client_memory.headroom.bytes, bytes: 0, is_fatal: true },
         );
     }
 
@@ -271,7 +290,7 @@ mod tests {
     #[test]
     fn clients_are_closed_for_headroom_only_where_that_helps() {
         let shards: &[&[usize]] = &[&[3 << 20, 1 << 20], &[4 << 20]];
-        let lack = |bytes| Excess::Headroom { size: 0, bytes, min_active_bytes: usize::MAX };
+        let lack = |bytes| Excess::Headroom { size: 0, bytes, is_fatal: false };
         assert_eq!(chosen(lack(1), 0, shards), [4 << 20]);
         assert_eq!(chosen(lack(5 << 20), 0, shards), [4 << 20, 3 << 20]);
         assert_eq!(chosen(lack(1), 4 << 20, &[&[1 << 16; 100]]), [1 << 16]);

@@ -6,6 +6,7 @@
 use tracing::warn;
 
 use super::Disposition;
+use super::credit::return_spent_credit;
 use super::memory::ClientMemory;
 use crate::base::swarm::{rare_path, threshold};
 use crate::commands::clients::ReplyMode;
@@ -30,7 +31,7 @@ impl Shard {
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             connection.client.traffic.received_bytes += data.len() as u64;
-            connection.client.output.credit_bytes += data.len();
+            connection.client.output.written_bytes += data.len();
             shard.receive(io, connection, data);
         });
         self.check_intake(io);
@@ -46,7 +47,7 @@ impl Shard {
                 large.put_back(buffer);
                 let received = (large.received() - before) as u64;
                 connection.client.traffic.received_bytes += received;
-                connection.client.output.credit_bytes += received as usize;
+                connection.client.output.written_bytes += received as usize;
                 shard.metrics.stats.counters.net_input_bytes += received;
                 shard.metrics.stats.counters.reads_processed += 1;
             }
@@ -137,7 +138,8 @@ fn regulate_input(
     // Check the output size after each input as well as at the end of the tick, because one tick's input can produce
     // any amount of output.
     let output_bytes = client.output_bytes();
-    memory.follow_headroom(env.now.steady_ms);
+    memory.follow_headroom();
+    return_spent_credit(connection);
     memory.postpone_or_resume(env, clients, connection, output_bytes);
     let Connection { input, client } = connection;
     if client.paused_by.has(PauseReason::LEAVING) && !input.ended {
@@ -151,7 +153,7 @@ fn regulate_input(
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
     }
-    let full = !(memory.intake.admits(io, connection, env.now.steady_ms) && memory.accepts_input(env, connection));
+    let full = !(memory.admits_input(env, io, connection) && memory.accepts_input(env, connection));
     let Connection { input, client } = connection;
     if full && client.output.overflow.is_some() {
         clients.mark_for_flush(client);

@@ -1,67 +1,110 @@
-//! Lets new requests wait in their sockets while the headroom is tight, so that those that have begun can finish.
+//! Lets requests wait in their sockets until they have [credit](super::credit).
 //!
-//! A shard then receives only the first bytes of a request, which is enough for most reads and for an operator. To get
-//! the rest, a client needs one of a few *places*, or waits for one in the order of arrival.
-//!
-//! Invariants
-//! - A client that got a place is read until it holds no input.
-//! - A slow or busy client frees its place after [`INTAKE_PLACE_MS`], unless it waits for a node without headroom.
+//! While the headroom is tight, a shard receives only the first bytes of a request, which is enough for most reads and
+//! for an operator. The size of the rest is unknown, so the client takes new credit whenever its input has doubled. A
+//! large value announces its size, and takes credit for all of it.
 
-use std::collections::VecDeque;
-
+use super::credit::Need;
+use super::memory::{ClientMemory, input_bytes};
 use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit;
+use crate::resp::Overflow;
 use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::runtime::{ReceiveStep, SocketId};
-use crate::session::client::{Connection, Input};
-use crate::shard::limits::{INPUT_POLL, INTAKE_PLACE_MS, MAX_INTAKE_PLACES, MIN_INTAKE_PLACES};
-use crate::shard::{Shard, ShardIo};
+use crate::session::client::{Client, Connection, Input};
+use crate::shard::limits::{MAX_VALUE_WAIT_MS, MIN_CREDIT_BYTES};
+use crate::shard::{Env, Shard, ShardIo};
 
-/// The free headroom that allows one place: a request of some kilobytes, its copies and its reply.
-const BYTES_PER_PLACE: usize = 128 << 10;
-/// How long the intake stays limited after the headroom was last tight. Each start visits all clients.
-const LINGER_MS: u64 = 100;
-
-#[derive(Default)]
-pub(super) struct Intake {
-    limited_until_ms: Option<u64>,
-    places: usize,
-    /// The clients that take a place, and since when.
-    admitted: Vec<(SocketId, u64)>,
-    /// Each client is in it at most once.
-    queue: VecDeque<SocketId>,
+/// Returns the size of a client's unexecuted commands.
+pub(super) fn request_bytes(input: &Input, client: &Client) -> usize {
+    input_bytes(input) + client.block.queued_bytes()
 }
 
-fn held_bytes(Connection { input, client }: &Connection) -> usize {
-    input.len() + input.parser.unread_bytes(&[]) + client.block.queued_bytes()
-}
-
-impl Intake {
+impl ClientMemory {
     /// Returns whether a client's socket may be read, and sets in which steps.
     #[inline]
-    pub(super) fn admits(&mut self, io: &mut ShardIo, connection: &mut Connection, now_ms: u64) -> bool {
-        if self.limited_until_ms.is_none() {
-            set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::All);
-            return true;
+    pub(super) fn admits_input(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) -> bool {
+        if self.limits_intake && !connection.client.session.modes.from_primary {
+            return self.admits_limited_input(env, io, connection);
         }
-        self.admits_while_limited(io, connection, now_ms)
+        set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::All);
+        true
     }
 
     #[cold]
-    fn admits_while_limited(&mut self, io: &mut ShardIo, connection: &mut Connection, now_ms: u64) -> bool {
-        let (held, socket) = (held_bytes(connection), connection.client.socket);
-        let input = &mut connection.input;
-        // A large value has its memory from the first byte on.
-        let has_begun = input.step == ReceiveStep::Buffer || input.parser.large().is_some_and(|it| it.is_filling());
-        let gets_place = held > 0 && !has_begun && self.queue.is_empty() && self.admitted.len() < self.places;
-        self.admitted.extend(gets_place.then_some((socket, now_ms)));
-        let is_admitted = held > 0 && has_begun || gets_place || connection.client.session.modes.from_primary;
-        set_step(io, socket, input, if is_admitted { ReceiveStep::Buffer } else { ReceiveStep::First });
-        let waits = !is_admitted && held >= FIRST_RECEIVE_BYTES;
-        if waits && !std::mem::replace(&mut input.is_queued, true) {
-            rare_path!("a request waits in its socket");
-            self.queue.push_back(socket);
+    fn admits_limited_input(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) -> bool {
+        let Connection { input, client } = connection;
+        // The large values of the current command have been admitted one by one.
+        let held_bytes = input.len() + client.block.queued_bytes();
+        let is_short = held_bytes < FIRST_RECEIVE_BYTES;
+        set_step(io, client.socket, input, if is_short { ReceiveStep::First } else { ReceiveStep::Buffer });
+        // `postponing.rs` bounds the input of a client that cannot run.
+        let is_paused = client.paused_by.any() || !input.later.is_empty();
+        is_short || is_paused || input.parser.large().is_some() || self.has_input_credit(env, client, held_bytes, 0)
+    }
+
+    /// Returns whether a client that holds `held_bytes` of a request may receive more, including a value of
+    /// `value_bytes`. If not, the client waits, or is marked to be closed because its request cannot fit alone.
+    fn has_input_credit(&mut self, env: &Env, client: &mut Client, held_bytes: usize, value_bytes: usize) -> bool {
+        if value_bytes > self.headroom.bytes || held_bytes + value_bytes > self.headroom.with_overdraft() {
+            client.output.overflow = Overflow::Headroom;
+            return false;
         }
-        !waits
+        let allowed_bytes = client.credit.grant.as_ref().map_or(0, |grant| grant.input_bytes);
+        if held_bytes + value_bytes < allowed_bytes && !self.credit.has_used_pass(client) {
+            return true;
+        }
+        if client.credit.awaits_input {
+            return false;
+        }
+        if !client.has_commands_in_flight() {
+            client.credit.grant = None;
+        }
+        // The input may double, and is copied when it runs.
+        let bytes = (4 * held_bytes).max(threshold!(MIN_CREDIT_BYTES));
+        let need = Need::Input(bytes / 2 + value_bytes);
+        if self.take_credit(env, client, need, bytes + value_bytes) {
+            return true;
+        }
+        rare_path!("a request waits in its socket");
+        client.credit.awaits_input = true;
+        self.await_credit(env, client.socket, need, bytes + value_bytes);
+        false
+    }
+
+    /// Returns false if a client has announced a large value that must wait. If waiting does not help, the client is
+    /// marked to be closed.
+    #[inline]
+    pub(in crate::shard) fn has_room_for_value(&mut self, env: &Env, input: &mut Input, client: &mut Client) -> bool {
+        let Some(value) = input.parser.large().filter(|value| value.received() == 0) else { return true };
+        let bytes = value.missing();
+        input.len() >= bytes || client.session.modes.from_primary || self.admit_value(env, input, client, bytes)
+    }
+
+    fn admit_value(&mut self, env: &Env, input: &mut Input, client: &mut Client, bytes: usize) -> bool {
+        if bytes >= MIN_CREDIT_BYTES {
+            self.read_headroom();
+        }
+        let has_credit = self.headroom.used_bytes + bytes <= self.headroom.half()
+            || self.has_input_credit(env, client, request_bytes(input, client), bytes);
+        if has_credit
+            && self.headroom.used_bytes + bytes <= self.headroom.with_overdraft()
+            && transit::may_allocate(bytes)
+        {
+            if let Some(value) = input.parser.large() {
+                // The headroom has no room for the copies of a buffer that grows.
+                value.set_trusted(bytes > self.headroom.half() / 2);
+            }
+            return true;
+        }
+        if has_credit && env.now.steady_ms.abs_diff(client.traffic.active_ms) >= MAX_VALUE_WAIT_MS {
+            client.output.overflow = Overflow::Headroom;
+        }
+        if !client.output.overflow.is_some() {
+            client.output.held_ms = env.now.steady_ms;
+            self.unread.wanted_bytes = self.unread.wanted_bytes.max(bytes);
+        }
+        false
     }
 }
 
@@ -74,59 +117,21 @@ fn set_step(io: &mut ShardIo, socket: SocketId, input: &mut Input, step: Receive
 }
 
 impl Shard {
-    /// Starts the limit within a tick, because epoll reads a thousand sockets in one.
+    /// Starts the limit if the headroom is tight. This runs within a tick too, because epoll reads a thousand sockets
+    /// in one. Housekeeping ends the limit.
     #[inline]
     pub(super) fn check_intake(&mut self, io: &mut ShardIo) {
-        if self.client_memory.is_tight() && self.client_memory.intake.limited_until_ms.is_none() {
-            self.limit_intake(io);
-        }
-    }
-
-    /// Starts or ends the limit, and passes free places on. Runs at the end of each tick.
-    #[inline]
-    pub(super) fn regulate_intake(&mut self, io: &mut ShardIo) {
-        if self.client_memory.is_tight() || self.client_memory.intake.limited_until_ms.is_some() {
+        if self.client_memory.is_tight() && !self.client_memory.limits_intake {
             self.limit_intake(io);
         }
     }
 
     #[cold]
     fn limit_intake(&mut self, io: &mut ShardIo) {
-        let now_ms = self.env.now.steady_ms;
-        if !self.client_memory.intake.queue.is_empty() {
-            self.client_memory.read_headroom();
-            io.wake_within(INPUT_POLL);
-        }
-        if self.client_memory.is_tight() {
-            self.trim_spare_buffers();
-            if self.client_memory.intake.limited_until_ms.replace(now_ms + LINGER_MS).is_none() {
-                for connection in self.clients.iter_mut() {
-                    connection.free_idle_buffers();
-                    set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
-                }
-            }
-        }
-        let (headroom, intake) = (self.client_memory.headroom, &mut self.client_memory.intake);
-        let share = headroom.bytes.saturating_sub(headroom.used_bytes) / self.env.shared.active_shards().max(1);
-        intake.places = (share / BYTES_PER_PLACE).max(MIN_INTAKE_PLACES).min(threshold!(MAX_INTAKE_PLACES));
-        intake.admitted.retain(|&(socket, since_ms)| {
-            self.clients.get_mut(socket).is_some_and(|connection| {
-                let waits = connection.client.waits_for_node();
-                let is_recent = now_ms.abs_diff(since_ms) < INTAKE_PLACE_MS;
-                waits && headroom.is_exhausted() || is_recent && (waits || held_bytes(connection) > 0)
-            })
-        });
-        while intake.admitted.len() < intake.places
-            && let Some(socket) = intake.queue.pop_front()
-        {
-            let Some(Connection { input, client }) = self.clients.get_mut(socket) else { continue };
-            (input.is_queued, client.output.held_ms) = (false, now_ms);
-            set_step(io, socket, input, ReceiveStep::Buffer);
-            intake.admitted.push((socket, now_ms));
-            self.clients.schedule(socket);
-        }
-        if intake.queue.is_empty() && intake.limited_until_ms.is_some_and(|until_ms| now_ms >= until_ms) {
-            *intake = Intake::default();
+        self.client_memory.limits_intake = true;
+        for connection in self.clients.iter_mut() {
+            connection.free_idle_buffers();
+            set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
         }
     }
 }

@@ -5,7 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use super::intake::Intake;
+use super::credit::{CreditQueue, Pass};
+use super::large_replies::LargeReplies;
 use super::postponing::UnreadSockets;
 use super::tick_limit::TickLimit;
 use crate::base::memory;
@@ -18,12 +19,10 @@ use crate::session::table::ClientTable;
 use crate::session::window::Window;
 use crate::shard::Env;
 use crate::shard::limits::{
-    CHARGE_STEP_BYTES, HEADROOM_STEP_BYTES, MIN_MAXMEMORY_CLIENTS_BYTES, MIN_OUTPUT_PAUSE_BYTES, OUTPUT_PAUSE_BYTES,
+    CHARGE_STEP_BYTES, MIN_CREDIT_BYTES, MIN_MAXMEMORY_CLIENTS_BYTES, MIN_OUTPUT_PAUSE_BYTES, OUTPUT_PAUSE_BYTES,
     OUTPUT_PER_TURN_BYTES, PAUSE_DIVISOR, UNREAD_OUTPUT_DIVISOR,
 };
-
-/// How much longer a shard rests for its growth while the shortage is critical.
-const CRITICAL_REST_FACTOR: usize = 4;
+use crate::shard::pipeline::admission::Gates;
 
 /// The state that all shards share, in its own cache lines.
 #[repr(align(128))]
@@ -35,6 +34,7 @@ pub(crate) struct ClientTotals {
     pub(super) is_evicting: AtomicBool,
     /// The size of the largest value that waits for headroom on that shard.
     pub wanted_bytes: AtomicUsize,
+    pub(super) pass: Pass,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,11 +74,15 @@ pub(in crate::shard) struct ClientMemory {
     /// The latest reading, and this thread's memory in transit when it was taken.
     pub(super) headroom: Headroom,
     own_transit_bytes: i64,
+    refreshed_ms: u64,
     pub(super) pause_bytes: usize,
     /// The change in this shard's charges that the node's sum does not include yet.
     unpublished_bytes: isize,
     pub(super) unread: UnreadSockets,
-    pub(super) intake: Intake,
+    /// Whether requests need credit, because the headroom has recently been tight.
+    pub(super) limits_intake: bool,
+    pub(super) credit: CreditQueue,
+    pub(in crate::shard) large_replies: LargeReplies,
     pub(in crate::shard) tick: TickLimit,
 }
 
@@ -114,28 +118,42 @@ impl ClientMemory {
     }
 
     #[cold]
-    pub(in crate::shard) fn read_headroom(&mut self) {
+    pub(super) fn read_headroom(&mut self) {
         (self.headroom, self.own_transit_bytes) = (Headroom::now(), memory::thread_transit_bytes());
         self.pause_bytes = self.limits.pause_bytes(self.headroom);
     }
 
     /// Reads the headroom again if this shard has changed its use noticeably.
     #[inline]
-    pub(super) fn follow_headroom(&mut self, now_ms: u64) {
-        let grown = memory::thread_transit_bytes() - self.own_transit_bytes;
-        if grown.unsigned_abs() >= HEADROOM_STEP_BYTES {
+    pub(super) fn follow_headroom(&mut self) {
+        if memory::thread_transit_bytes().abs_diff(self.own_transit_bytes) >= MIN_CREDIT_BYTES as u64 {
             self.read_headroom();
-            if grown > 0 && self.headroom.is_critical() {
-                // Closing a client needs an answer from every shard, and one may lack a CPU.
-                self.tick.rest_after(CRITICAL_REST_FACTOR * grown as usize, now_ms);
-            }
+        }
+    }
+
+    /// Makes the reading show what other shards had taken a millisecond ago.
+    pub(super) fn refresh_headroom(&mut self, now_ms: u64) {
+        if std::mem::replace(&mut self.refreshed_ms, now_ms) == now_ms {
+            self.follow_headroom()
+        } else {
+            self.read_headroom()
+        }
+    }
+
+    /// The periodic work: reads the headroom, and lets clients work without credit once a shortage is over.
+    pub(in crate::shard) fn maintain(&mut self, gates: &mut Gates) {
+        self.read_headroom();
+        if !self.is_tight() && self.credit.is_idle() {
+            self.limits_intake = false;
+            self.large_replies = LargeReplies::default();
+            gates.large_replies = false;
         }
     }
 
     /// Returns whether more than half of the headroom is in use.
     #[inline]
     pub(in crate::shard) fn is_tight(&self) -> bool {
-        self.headroom.used_bytes > self.headroom.half()
+        self.headroom.is_tight()
     }
 
     /// Frees a client's empty buffers once a quarter of the headroom is in use. Thousands of them would take the rest.
@@ -143,16 +161,6 @@ impl ClientMemory {
     pub(super) fn trim(&self, connection: &mut Connection) {
         if self.headroom.used_bytes > self.headroom.half() / 2 {
             connection.free_idle_buffers();
-        }
-    }
-
-    /// Records that a turn or a batch has produced `bytes` of replies.
-    #[inline]
-    pub(in crate::shard) fn note_replies(&mut self, bytes: usize, now_ms: u64) {
-        if bytes as u64 >= 2 * HEADROOM_STEP_BYTES {
-            // Values that replies share with their keys take no headroom.
-            let grown = usize::try_from(memory::thread_transit_bytes() - self.own_transit_bytes).unwrap_or(0);
-            self.tick.rest_after(bytes.min(grown), now_ms);
         }
     }
 

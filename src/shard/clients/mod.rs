@@ -7,18 +7,21 @@
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
 //! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, `tick_limit.rs`
 //!   spreads a burst of replies over ticks, and `evicting.rs` closes the largest clients.
+//! - `credit.rs` makes it wait for headroom: for a request in `intake.rs`, and for a reply in `large_replies.rs`.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
 //! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica. `lingering.rs` closes
 //!   the clients of a group's former primary.
 
 pub(super) mod accepting;
 mod closing;
+pub(super) mod credit;
 mod evicting;
 pub(super) mod group_ports;
 mod handover;
 pub(super) mod in_process;
 mod input;
 mod intake;
+mod large_replies;
 mod lingering;
 pub(crate) mod listeners;
 pub(super) mod memory;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use super::credit::return_spent_credit;
 use super::{Disposition, handover};
 use crate::base::swarm::threshold;
 use crate::commands::Flags;
@@ -25,7 +26,7 @@ impl Shard {
     /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
     #[inline]
     pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
-        self.client_memory.follow_headroom(self.env.now.steady_ms);
+        self.client_memory.follow_headroom();
         let to_flush = self.clients.begin_flush();
         for &socket in &to_flush {
             let disposition = self.with_connection(socket, |shard, connection| {
@@ -49,7 +50,11 @@ impl Shard {
             }
         }
         self.clients.end_flush(to_flush);
-        self.regulate_intake(io);
+        if self.client_memory.is_tight() {
+            self.trim_spare_buffers();
+            self.check_intake(io);
+        }
+        self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
         self.client_memory.enforce_limits(&self.env);
         self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
     }
@@ -114,6 +119,7 @@ impl Shard {
         }
         self.client_memory.postpone_or_resume(&self.env, &mut self.clients, connection, pending);
         self.client_memory.trim(connection);
+        return_spent_credit(connection);
         let client = &mut connection.client;
         if client.output.replies.window.has_news() {
             self.client_memory.adjust_window(client);
@@ -239,7 +245,7 @@ pub(in crate::shard) fn on_sent_part(
 ) {
     let Some(connection) = clients.get_mut(socket) else { return };
     let client = &mut connection.client;
-    (client.output.sending_bytes, client.output.credit_bytes) = (held, 0);
+    (client.output.sending_bytes, client.output.written_bytes) = (held, 0);
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
     client.output.sent_ms = now_ms;
@@ -255,7 +261,7 @@ pub(in crate::shard) fn on_sent_part(
 pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: SocketId, buffer: Out, bytes: usize) {
     let Some(connection) = clients.get_mut(socket) else { return };
     let client = &mut connection.client;
-    (client.output.sending_bytes, client.output.credit_bytes) = (0, 0);
+    (client.output.sending_bytes, client.output.written_bytes) = (0, 0);
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
     let needs_flush = client.output.has_more_to_send() || client.paused_by.any() || client.output.charged_bytes > 0;

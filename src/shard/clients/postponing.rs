@@ -2,7 +2,7 @@
 //!
 //! Many clients write a whole pipeline before they read, so the node must keep receiving, or each would wait for the
 //! other. It holds the commands or their replies, whichever are smaller: a client's unread output may exceed the common
-//! limit by its *credit*, the bytes that it has written since it last read. So plain writes are never postponed.
+//! limit by the bytes that it has written since it last read. So plain writes are never postponed.
 //!
 //! Invariants
 //! - A socket that is not read either belongs to a client that waits for the node, or is in [`UnreadSockets`].
@@ -10,15 +10,11 @@
 
 use super::memory::ClientMemory;
 use crate::base::swarm::threshold;
-use crate::base::transit;
-use crate::resp::Overflow;
 use crate::runtime::SocketId;
+use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{
-    CLOSABLE_AFTER_MS, HEADROOM_STEP_BYTES, INPUT_POLL, MAX_VALUE_WAIT_MS, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES,
-    STALLED_MS, WAITING_VALUE_DIVISOR,
-};
+use crate::shard::limits::{INPUT_POLL, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES, STALLED_MS};
 use crate::shard::{Env, ShardIo};
 
 /// The sockets that are not read until their clients stall or headroom is freed. No event reports either.
@@ -54,8 +50,8 @@ impl ClientMemory {
         }
         // Postponing a subscriber's commands would not stop its messages.
         let limit = if client.is_listening() { self.pause_bytes.max(OUTPUT_PAUSE_BYTES) } else { self.pause_bytes };
-        let credit = if self.headroom.is_exhausted() { 0 } else { client.output.credit_bytes };
-        let is_behind = output_bytes > credit + if was_postponed { limit / 2 } else { limit };
+        let written = if self.headroom.is_exhausted() { 0 } else { client.output.written_bytes };
+        let is_behind = output_bytes > written + if was_postponed { limit / 2 } else { limit };
         let postpones = (is_behind || client.output.missed_invalidations) && !is_query_buffer_full(env, input);
         if postpones == was_postponed {
             return;
@@ -74,13 +70,15 @@ impl ClientMemory {
     pub(super) fn accepts_input(&mut self, env: &Env, Connection { input, client }: &mut Connection) -> bool {
         let accepts = if !client.paused_by.any() && input.later.is_empty() {
             self.has_room_for_value(env, input, client)
-        } else if input.len() < threshold!(STALLED_INPUT_BYTES) {
+        } else if input.len() < if self.limits_intake { FIRST_RECEIVE_BYTES } else { threshold!(STALLED_INPUT_BYTES) } {
             true
         } else if is_query_buffer_full(env, input) {
             return false;
         } else if client.paused_by.has(PauseReason::BLOCKED) {
             !self.headroom.is_exhausted()
-        } else if client.paused_by.has(PauseReason::OUTPUT) {
+        } else if client.paused_by.has(PauseReason::OUTPUT)
+            || client.paused_by.has(PauseReason::MEMORY) && client.output.sending_bytes > 0
+        {
             // TCP can hold back a client that still reads.
             let is_stalled =
                 client.output.sending_bytes > 0 && env.now.steady_ms.abs_diff(client.output.sent_ms) >= STALLED_MS;
@@ -92,37 +90,6 @@ impl ClientMemory {
             self.unread.add(client);
         }
         accepts
-    }
-
-    /// Returns false if a client has announced a large value that must wait for headroom. Many clients can then write
-    /// such values one after another, where they would not fit side by side. If waiting does not help, the client is
-    /// marked to be closed.
-    #[inline]
-    pub(in crate::shard) fn has_room_for_value(&mut self, env: &Env, input: &mut Input, client: &mut Client) -> bool {
-        let arrived_bytes = input.len();
-        let Some(value) = input.parser.large().filter(|value| value.received() == 0) else { return true };
-        let bytes = value.missing();
-        if arrived_bytes >= bytes / WAITING_VALUE_DIVISOR || client.session.modes.from_primary {
-            return true;
-        }
-        if bytes as u64 >= HEADROOM_STEP_BYTES {
-            self.read_headroom();
-        }
-        let waited_ms = env.now.steady_ms.abs_diff(client.traffic.active_ms);
-        // By then, the clients that could be closed for it have been.
-        let is_overdue = waited_ms > CLOSABLE_AFTER_MS;
-        if self.headroom.admits_value(bytes, is_overdue) && transit::may_allocate(bytes) {
-            // The headroom has no room for the copies of a buffer that grows.
-            value.set_trusted(bytes > self.headroom.half() / 2);
-            return true;
-        }
-        if waited_ms >= MAX_VALUE_WAIT_MS || bytes > self.headroom.bytes {
-            client.output.overflow = Overflow::Headroom;
-        } else {
-            client.output.held_ms = env.now.steady_ms;
-            self.unread.wanted_bytes = self.unread.wanted_bytes.max(bytes);
-        }
-        false
     }
 
     /// Schedules the clients whose sockets are not read for another check.

@@ -6,7 +6,8 @@
 //!   wait too; other shards' commands pass them.
 //! - A batch of light clients overtakes a queue that holds only batches of heavy (low-priority) clients.
 //! - While writers wait, a read overtakes the commands of other clients.
-//! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
+//! - The commands of a client that is not reading its replies, or that lacks credit, wait separately
+//!   ([`StalledClients`]).
 //!
 //! Requests to borrow keys, closures from tasks, and multi-shard commands from the primary never wait here, because
 //! they arrive only after everything before them was answered. Nor do sequenced commands, whose senders check this
@@ -19,7 +20,7 @@ use hashbrown::HashMap;
 
 use crate::resp::Args;
 use crate::runtime::{ExecutorId, SocketId};
-use crate::session::batch::{Batch, Request};
+use crate::session::batch::{Batch, Origin, Request};
 
 #[derive(Default)]
 pub(crate) struct HeldBack {
@@ -146,6 +147,23 @@ impl StalledClients {
     /// Starts holding back this client's commands.
     pub(crate) fn begin(&mut self, client: (ExecutorId, SocketId)) {
         self.clients.entry(client).or_default();
+    }
+
+    pub(crate) fn contains(&self, client: (ExecutorId, SocketId)) -> bool {
+        self.clients.contains_key(&client)
+    }
+
+    /// Holds back a command, and its client's later ones, until the client has credit for the reply.
+    pub(crate) fn hold_for_credit(
+        &mut self,
+        from: ExecutorId,
+        request: &Request,
+        args: &Args<'_>,
+        user: Option<Box<str>>,
+    ) {
+        let batch = self.clients.entry((from, request.origin.socket)).or_default();
+        batch.push(Origin { has_credit: true, ..request.origin }, request.command, args, request.slot);
+        batch.user = user;
     }
 
     /// Holds a command back if its client is not reading. Returns whether it did.

@@ -17,6 +17,7 @@ use crate::net::Endpoints;
 use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{CONTROL, Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
+use crate::shard::clients::credit::Need;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::ControlRequest;
 use crate::shard::orders::Order;
@@ -150,6 +151,8 @@ pub(crate) enum Notice {
     /// A client has stopped reading its replies, so its commands must wait.
     StopsReading(SocketId),
     ReadsAgain(SocketId),
+    /// The sender holds a client's command back until the client has this much credit. `ReadsAgain` is the answer.
+    NeedsCredit(SocketId, usize),
     /// Sent after cluster bus messages that were forwarded to the receiving shard. Those messages count as undelivered
     /// until every shard has received this notice.
     BusMessagesDelivered(Arc<BusMessages>),
@@ -250,6 +253,9 @@ impl Shard {
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
+            Notice::NeedsCredit(socket, bytes) => {
+                self.client_memory.await_credit(&self.env, socket, Need::Remote(from), bytes)
+            }
             Notice::BusMessagesDelivered(messages) => drop(messages),
             Notice::Monitors(count) => {
                 self.monitors.set_count(from, count);

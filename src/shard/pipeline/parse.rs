@@ -141,7 +141,6 @@ impl Shard {
     pub(super) fn charge_turn(&mut self, client: &Client, began: u64, bytes_before: usize, is_heavy: bool) -> u64 {
         let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
         self.client_memory.tick.note_output(output_bytes);
-        self.client_memory.note_replies(output_bytes, self.env.now.steady_ms);
         let nanoseconds = self.metrics.nanoseconds_since(began);
         if is_heavy {
             self.fairness.charge(nanoseconds);

@@ -1,7 +1,7 @@
 //! Running a data command over this shard's keys, for a client of this shard or of another.
 
 use super::call::Call;
-use crate::base::memory;
+use crate::base::provisional;
 use crate::commands::Error;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Overflow, Writer};
@@ -106,9 +106,10 @@ impl Shard {
         });
         out.debug_assert_values(start, i128::from(!call.blocks && !overflow.is_some())..=1);
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
+        self.client_memory.note_reply(&mut self.gates, id, out.buf.len() - start.bytes);
         if needs_admission {
             out.count();
-            memory::settle();
+            provisional::settle();
         }
         // A refusal by a group's primary must not wait for the lease, whose absence may be its reason.
         let hold =

@@ -286,6 +286,7 @@ impl Shard {
             output,
             socket: _,
             block: _,
+            credit: _,
             paused_by: _,
             blocked: _,
             has_awaited_moves: _,
@@ -329,7 +330,7 @@ impl Shard {
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.hold = moved.hold;
         self.client_memory.admit(&mut client);
-        let input = Input { step: Default::default(), is_queued: false, ..moved.input };
+        let input = Input { step: Default::default(), ..moved.input };
         self.clients.insert(Box::new(Connection { input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;
         self.resume_input(io, socket);

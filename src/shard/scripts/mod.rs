@@ -300,6 +300,7 @@ impl Shard {
         self.clients.ensure_output_buffer(client);
         let mut response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
+        self.client_memory.note_reply(&mut self.gates, id, response.reply_bytes as usize);
         self.hold_function_reply(id, &mut response);
         client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
@@ -484,6 +485,7 @@ impl Shard {
             self.notify(io, shard, Notice::ScriptDenials(request.origin.socket, denials));
         }
         let mut response = ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, out);
+        self.client_memory.note_reply(&mut self.gates, request.command, response.reply_bytes as usize);
         self.hold_function_reply(request.command, &mut response);
         response
     }

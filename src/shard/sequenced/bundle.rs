@@ -220,6 +220,11 @@ impl Bundle {
         self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.batch.bytes() >= threshold!(BATCH_BYTES)
     }
 
+    /// Makes the next unit begin another bundle.
+    pub(super) fn mark_full(&mut self) {
+        self.keys = self.keys.max(BUNDLE_KEYS);
+    }
+
     pub(super) fn requests(&self, unit: &Unit) -> &[Request] {
         &self.batch.requests[unit.commands.clone()]
     }

@@ -2,7 +2,8 @@
 //!
 //! An owner cannot make a placed bundle wait, and a pipeline's replies may be far larger than expected. So once a client
 //! has used its [`Budget`], the owner returns a copy-on-write copy of each large collection that the client reads.
-//! The client's shard runs the command on that copy when the client has room for the reply.
+//! It does that for a reply that needs credit too. The client's shard runs the command on that copy when it has room for
+//! the reply.
 //!
 //! Invariants
 //! - The owner admits a deferred read and records the access. The copy and the bundle's time decide the reply.
@@ -21,6 +22,7 @@ use crate::resp::{Args, Overflow, Writer};
 use crate::runtime::SocketId;
 use crate::session::batch::Response;
 use crate::session::client::{Client, PauseReason};
+use crate::session::credit::ReplyCredit;
 use crate::session::hold::Hold;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
@@ -144,8 +146,9 @@ impl Shard {
         let mut bytes = 0;
         while bytes <= self.client_memory.turn_bytes()
             && self.metrics.command_began() <= slice_end
-            && !self.client_memory.tick.is_resting()
             && self.client_memory.is_due(&self.env, client, queue)
+            && let Some(next) = queue.reads.front().map(|read| &queue.bundle.batch().requests[read.command])
+            && self.client_memory.admits_deferred_read(&self.env, client, next.command)
             && let Some(read) = queue.reads.pop_front()
         {
             let request = &queue.bundle.batch().requests[read.command];
@@ -157,7 +160,6 @@ impl Shard {
             bytes += response.reply_bytes as usize;
         }
         self.client_memory.tick.note_output(bytes);
-        self.client_memory.note_replies(bytes, self.env.now.steady_ms);
     }
 
     fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
@@ -184,6 +186,7 @@ impl Shard {
                 response.result = CallResult::Failed;
                 Overflow::None
             });
+            self.client_memory.note_reply(&mut self.gates, call.id, out.buf.len() - start.bytes);
             out.debug_assert_values(start, i128::from(!response.overflow.is_some())..=1);
             response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
         });
@@ -203,7 +206,9 @@ impl ClientMemory {
         let is_behind = client.paused_by.has(PauseReason::OUTPUT)
             && output.unread_bytes() > self.turn_bytes()
             && env.now.steady_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
-        !is_behind && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
+        !is_behind
+            && client.credit.reply != ReplyCredit::Awaited
+            && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
     }
 }
 

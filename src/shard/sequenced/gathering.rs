@@ -264,5 +264,9 @@ impl Sequenced {
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
         let unit = Unit { socket: client.socket, sequence, kind, traits, commands: 0..0 };
         replies.add_request_bytes(bundle.add(unit, draft, commands));
+        if kind == UnitKind::Block && draft.has_costly_command() && client.credit.grant.is_some() {
+            // Several large replies would share one buffer, which doubles and is freed only after the last.
+            bundle.mark_full();
+        }
     }
 }

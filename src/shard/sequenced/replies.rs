@@ -202,7 +202,6 @@ impl Shard {
         for units in bundle.units.chunk_by(|a, b| a.socket == b.socket) {
             self.answer_units(&bundle, units, &mut joiner, &mut log);
         }
-        self.client_memory.note_replies(reply_bytes, self.env.now.steady_ms);
         for &owner in &bundle.participants {
             let mut output = take(&mut joiner.readers[owner].output);
             debug_assert_eq!(joiner.readers[owner].fragment, output.results.len(), "a fragment was not joined");
@@ -314,6 +313,7 @@ impl Shard {
         }
         for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
             self.metrics.record(request.command, response);
+            self.note_remote_reply(request.command, response);
         }
         if unit.kind == UnitKind::Block {
             let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();

@@ -64,6 +64,7 @@ impl Shard {
         }
         let now_ms = replace(&mut self.env.now.unix_ms, bundle.now_ms);
         self.run_fragments(io, bundle, part, &mut output);
+        output.log.count_growth();
         self.env.now.unix_ms = now_ms;
         output.has_light_clients = self.fairness.has_light_clients(self.env.now.steady_ms);
         *part.output() = output;
@@ -96,9 +97,11 @@ impl Shard {
             let result = if fragment.kind == UnitKind::Pipeline {
                 self.metrics.stats.counters.remote_commands_executed += u64::from(bundle.sender != self.env.id);
                 let call = Call { hash: Some(part.hashes[keys.start]), ..call };
-                let result = if budget.is_spent_by(request.origin.socket, output.replies.buf.len(), turn_bytes)
-                    && let Some(result) = self.defer_read(&call, &args, output)
-                {
+                let credit =
+                    || self.client_memory.credit_to_run(&self.env, self.data.keyspace(), call.id, call.database, &args);
+                let defers = budget.is_spent_by(request.origin.socket, output.replies.buf.len(), turn_bytes)
+                    || self.gates.large_replies && credit().is_some();
+                let result = if defers && let Some(result) = self.defer_read(&call, &args, output) {
                     result
                 } else {
                     self.run_whole(&call, &args, output)

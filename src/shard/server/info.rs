@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::session::mode;
 use super::{replication, sentinel, usage};
+use crate::base::margin::Margin;
 use crate::base::{clock, memory, sys};
 use crate::commands::Error;
 use crate::commands::identity::Mode;
@@ -439,6 +440,9 @@ fn memory_info(env: &Env, UsedMemory { used, data }: UsedMemory, reports: &[Repo
         allocator_resident: rss,
         total_system: sys::total_system_bytes(),
         maxmemory: env.config.maxmemory,
+        effective_maxmemory: Margin::now()
+            .effective_maxmemory(env.config.maxmemory as usize, env.shared.active_shards())
+            as u64,
         maxmemory_policy: env.config.maxmemory_policy.name(),
         allocator: "mimalloc",
         cluster_links: status.bus_bytes as u64,

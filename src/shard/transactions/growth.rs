@@ -1,10 +1,10 @@
 //! MULTI blocks that may store much more than they carry, such as several copies of a large key. Such a block locks its
-//! keys, and waits between its commands while other keys are evicted.
+//! keys. Once its provisional data no longer fits in the headroom, it waits between its commands for eviction.
 //!
 //! Only a key's owner knows its size. So a block on the client's shard is measured, and one for other shards is judged by
 //! what such writes have recently stored. If it turns out larger, it must fit in the free memory.
 
-use crate::commands::{Command, Growth};
+use crate::commands::{Command, Growth, room};
 use crate::resp::Args;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, Connection, PauseReason};
@@ -13,6 +13,7 @@ use crate::shard::data::Data;
 use crate::shard::data::eviction::{Demand, wait_within_block};
 use crate::shard::pipeline::call::Route;
 use crate::shard::{Env, Shard};
+use crate::slots::slot_of;
 use crate::transaction::checkout::for_each_claim;
 
 impl Shard {
@@ -40,9 +41,15 @@ impl Shard {
 
     /// Returns whether the block's next command has no room yet. A task then continues the block.
     #[cold]
-    pub(super) fn pauses_for_room(&mut self, client: &mut Client, running: &Running) -> bool {
+    pub(super) fn pauses_for_room(&mut self, client: &mut Client, running: &mut Running) -> bool {
         let (next, socket) = (self.env.commands.get(running.batch.requests[running.next].command), client.socket);
         self.evictor().renew_ceiling(running.base_bytes);
+        if next.growth.is_open_ended() {
+            let bytes = self.data.next_growth(&self.env, running);
+            if !self.evictor().is_below_ceiling(bytes) {
+                running.log.count_growth();
+            }
+        }
         let waits =
             running.waits_for_room && next.growth.is_open_ended() && self.evictor().lacks_room(Demand::OPEN_ENDED);
         let Some((core, tasks)) = self.env.executor().filter(|_| waits) else { return false };
@@ -62,6 +69,22 @@ impl Shard {
 }
 
 impl Data {
+    /// Returns about the most that a running block's next command stores.
+    fn next_growth(&mut self, env: &Env, running: &Running) -> usize {
+        let request = &running.batch.requests[running.next];
+        let command = env.commands.get(request.command);
+        let args = running.batch.args(request);
+        let mut bytes = 0;
+        match command.growth {
+            Growth::Padded(length) => bytes = length(&args),
+            Growth::NewValue => for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
+                bytes += self.keyspace_with(slot_of(key)).bytes_of_key(database, key).unwrap_or(0);
+            }),
+            Growth::Carried | Growth::Appended | Growth::Unknown => {}
+        }
+        bytes.max(room::recent_growth_bytes())
+    }
+
     /// Adds a command's growth to a block, and notes whether the earlier commands may have used up the room.
     pub(super) fn plan_for_growth(&mut self, env: &Env, multi: &mut Multi, command: &Command, args: &Args<'_>) {
         let allowance = self.growth_allowance(env);

@@ -302,7 +302,7 @@ impl Shard {
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return suspend_block(&self.env, &mut self.data, client, running);
             }
-            if !(running.may_outgrow && self.pauses_for_room(client, &running)) {
+            if !(running.may_outgrow && self.pauses_for_room(client, &mut running)) {
                 self.run_next(io, client, &mut running);
             }
             if client.paused_by.has(PauseReason::TASK) {
@@ -448,6 +448,7 @@ impl Shard {
         let socket = first.origin.socket;
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             self.metrics.record(request.command, response);
+            self.note_remote_reply(request.command, response);
         }
         self.metrics.stats.record_call(
             self.dispatch.exec_id.index(),

@@ -34,7 +34,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
     ("MAX_ELEMENTS_PER_STEP", 1),
     ("MAX_IMMEDIATE_ELEMENTS", 1),
-    ("MAX_INTAKE_PLACES", 1),
+    ("MIN_CREDIT_BYTES", 256),
     ("MAX_IN_FLIGHT_BYTES", 500),
     ("MAX_KEPT_BYTES", 100_000),
     ("MAX_LOGGED_BYTES_PER_STEP", 1000),

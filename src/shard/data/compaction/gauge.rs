@@ -66,7 +66,7 @@ impl Gauge {
     }
 
     /// Takes a new reading if the last one is `max_age_ms` old, and has free pages released if that is due.
-    pub(super) fn refresh(&self, settings: &Settings, shards: usize, now_ms: u64, max_age_ms: u64) {
+    pub(super) fn refresh(&self, settings: &Settings, now_ms: u64, max_age_ms: u64) {
         if now_ms.abs_diff(self.sampled_ms.load(Ordering::Relaxed)) < max_age_ms {
             return;
         }
@@ -78,7 +78,7 @@ impl Gauge {
         let gap = resident.anonymous_bytes.saturating_sub(used + sampler.base_bytes);
         let margin = Margin::now();
         let kept = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms).min(gap);
-        let resident = resident.total_bytes + settings.yielded_bytes(margin, shards) - kept;
+        let resident = resident.total_bytes + margin.measured_kernel_bytes - kept;
         let reading = Reading {
             resident: resident - sampler.leftover.bytes(settings, resident, margin.limit),
             used,

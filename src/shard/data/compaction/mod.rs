@@ -188,7 +188,7 @@ impl Data {
 
     fn start_pass_if_due(&mut self, env: &Env, max_reading_age_ms: u64) -> Reading {
         let (gauge, compaction) = (&env.shared.memory.gauge, &mut self.compaction);
-        gauge.refresh(&compaction.settings, env.shared.active_shards(), env.now.steady_ms, max_reading_age_ms);
+        gauge.refresh(&compaction.settings, env.now.steady_ms, max_reading_age_ms);
         let reading = gauge.reading();
         compaction.backoff.note_gap(reading);
         if compaction.settings.is_fragmented(reading) && compaction.running().is_none() {

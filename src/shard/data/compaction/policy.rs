@@ -1,7 +1,6 @@
 //! Decides when free pages are released, when a compaction pass starts, and how fast it runs. No I/O and no clock.
 
 use crate::base::cgroup;
-use crate::base::margin::Margin;
 use crate::config::Config;
 
 const MIB: usize = 1 << 20;
@@ -161,11 +160,6 @@ impl Settings {
             bounds: (config.maxmemory > 0)
                 .then(|| Bounds::of(config.maxmemory as usize, cgroup::available_bytes() as usize)),
         }
-    }
-
-    /// Returns the part of `maxmemory` that is left to the kernel. It counts as resident, so its pages are really released.
-    pub(super) fn yielded_bytes(&self, margin: Margin, shards: usize) -> usize {
-        self.maxmemory - margin.eviction_target(self.maxmemory, shards)
     }
 
     pub(super) fn is_enabled(&self) -> bool {

@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::margin::Margin;
-use crate::base::memory;
 use crate::base::swarm::threshold;
+use crate::base::{memory, provisional};
 use crate::commands::{Command, Group, room};
 use crate::shard::Env;
 use crate::shard::limits::{OVERSHOOT_BYTES, OVERSHOOT_BYTES_PER_SHARD};
@@ -78,23 +78,31 @@ impl Level {
 
 #[derive(Default)]
 pub(super) struct Budget {
-    /// The size to which the node evicts.
+    /// The size above which the node evicts, or else refuses writes.
     pub target: usize,
     overshoot: usize,
+    /// The provisional data that has room above the target.
+    max_provisional: usize,
     /// What the node's total lacked at the last recount.
     unpublished: i64,
     recount_at_ms: u64,
 }
 
 impl Budget {
-    /// Returns the bytes that count towards `maxmemory`. Values that await lazy freeing count as free.
+    /// Returns the bytes that count towards `maxmemory`. They exclude provisional data, and values that await lazy
+    /// freeing.
     #[inline]
     pub(super) fn data_bytes(&mut self, env: &Env) -> usize {
         if env.now.steady_ms >= self.recount_at_ms {
             self.recount(env);
         }
         let bytes = usize::try_from(memory::published_data_bytes() + self.unpublished).unwrap_or(0);
-        bytes.saturating_sub(lazy_free::all_bytes())
+        bytes.saturating_sub(lazy_free::all_bytes() + self.provisional_bytes())
+    }
+
+    #[inline]
+    pub(super) fn provisional_bytes(&self) -> usize {
+        provisional::all_bytes().min(self.max_provisional)
     }
 
     pub(super) fn exact_data_bytes(&mut self, env: &Env) -> usize {
@@ -106,8 +114,11 @@ impl Budget {
     pub(super) fn recount(&mut self, env: &Env) {
         let (maxmemory, shards) = (env.config.maxmemory.min(1 << 62) as usize, env.shared.active_shards().max(1));
         memory::set_publishing_step(if maxmemory == 0 { usize::MAX } else { maxmemory / ERROR_DIVISOR / shards });
+        let margin = Margin::now();
+        let target = margin.effective_maxmemory(maxmemory, shards);
         *self = Budget {
-            target: Margin::now().eviction_target(maxmemory, shards),
+            target,
+            max_provisional: margin.headroom_bytes(target),
             overshoot: threshold!(OVERSHOOT_BYTES).max(shards * OVERSHOOT_BYTES_PER_SHARD),
             unpublished: memory::unpublished_data_bytes(),
             recount_at_ms: env.now.steady_ms + RECOUNT_MS,

@@ -12,6 +12,7 @@
 //! | `waiting.rs` | writes that have no room yet |
 //!
 //! Invariants
+//! - One limit decides both eviction and OOM: `effective_maxmemory` of `base/margin.rs`.
 //! - No shard that knows of flushed keys, on any shard, evicts a live key or refuses a write.
 //! - Writes take the data beyond the overshoot only by the work that is in flight, and add nothing to a larger excess.
 //! - An excess that lasts is found by the next housekeeping, even if no command arrives.
@@ -241,7 +242,8 @@ impl Evictor<'_> {
         if !has_room && self.is_above_limit() {
             return Err(Error::OutOfMemory);
         }
-        (self.data.eviction.has_written, self.data.encodings.memory.base_bytes) = (true, data);
+        self.data.eviction.has_written = true;
+        self.data.encodings.memory.base_bytes = data + self.data.eviction.budget.provisional_bytes();
         self.expect_evictable();
         Ok(())
     }
@@ -256,16 +258,16 @@ impl Evictor<'_> {
 
     #[cold]
     fn could_store(&mut self, bytes: usize) -> bool {
-        let maxmemory = self.env.config.maxmemory;
-        (self.data.eviction.budget.data_bytes(self.env) + bytes) as u64 <= maxmemory
-            || (bytes as u64) < maxmemory && self.can_shrink()
-            || (self.data.eviction.budget.exact_data_bytes(self.env) + bytes) as u64 <= maxmemory
+        let (data, limit) = self.data.bytes_and_limit(self.env);
+        data + bytes <= limit
+            || bytes < limit && self.can_shrink()
+            || self.data.eviction.budget.exact_data_bytes(self.env) + bytes <= limit
     }
 
     /// A refusal never rests on an estimate, so this counts anew.
     fn is_above_limit(&mut self) -> bool {
         self.gates.memory_limit
-            && self.data.eviction.budget.exact_data_bytes(self.env) as u64 > self.env.config.maxmemory
+            && self.data.eviction.budget.exact_data_bytes(self.env) > self.data.eviction.budget.target
     }
 
     /// Returns whether any shard has flushed or evictable keys.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::{Demand, Evictor, level, own_report};
 use crate::base::swarm::rare_path;
+use crate::commands::room;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::BLOCK_EVICTION_STALL;
@@ -74,14 +75,24 @@ impl Evictor<'_> {
     /// Otherwise the whole block may add that much to `base_bytes`.
     pub(crate) fn renew_ceiling(&mut self, base_bytes: usize) {
         let evicts_all = self.may_evict() && !self.data.policy.kind.is_volatile();
-        self.data.encodings.memory.base_bytes = if evicts_all { self.data.bytes_of_node(self.env) } else { base_bytes };
+        self.data.encodings.memory.base_bytes = if evicts_all { self.stored_bytes() } else { base_bytes };
     }
 
     /// Renews the ceiling for a command of any block, which may be unable to wait.
     pub(crate) fn extend_ceiling(&mut self) {
-        if self.data.bytes_of_node(self.env) / MAX_BLOCK_EXCESS_FACTOR < self.env.config.maxmemory as usize {
+        if self.stored_bytes() / MAX_BLOCK_EXCESS_FACTOR < self.env.config.maxmemory as usize {
             self.renew_ceiling(self.data.base_bytes());
         }
+    }
+
+    /// Returns whether a block's next command could store `bytes` if nothing were evicted first.
+    pub(crate) fn is_below_ceiling(&mut self, bytes: usize) -> bool {
+        self.stored_bytes().saturating_add(bytes) <= room::ceiling(self.data.encodings.memory)
+    }
+
+    /// Returns the size of the data, including what running blocks and scripts have stored.
+    fn stored_bytes(&mut self) -> usize {
+        self.data.bytes_of_node(self.env) + self.data.eviction.budget.provisional_bytes()
     }
 
     /// Wakes the other shards whose writes have room now.

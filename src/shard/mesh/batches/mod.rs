@@ -209,6 +209,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
         tracks: call.tracks,
         from_primary: call.applied,
         heavy: client.is_heavy(),
+        has_credit: false,
         routing: call.routing,
     }
 }

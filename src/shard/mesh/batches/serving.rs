@@ -16,7 +16,7 @@ use crate::shard::mesh::held_back::Queue;
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::{Dispatch, lookahead};
 use crate::shard::scripts::{RemoteScript, first_script_key, is_script};
-use crate::shard::{Env, Message, Shard, ShardIo};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo, post_notice};
 use crate::slots;
 use crate::tracking::Reader;
 
@@ -29,9 +29,7 @@ impl Shard {
                 return self.batches.recycle(batch);
             }
         }
-        let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
-            && !self.client_memory.tick.is_resting()
-            && !self.gates.lacks_room;
+        let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io) && !self.gates.lacks_room;
         let may_run =
             is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now.steady_ms));
         match self.batches.held_back.arrive(from, batch, may_run) {
@@ -53,8 +51,7 @@ impl Shard {
     #[cold]
     fn run_reads_first(&mut self, io: &mut ShardIo, from: usize, batch: &mut Box<Batch>) {
         rare_path!("reads overtake throttled writes");
-        let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(io);
-        if !has_room || !batch.requests.iter().any(|request| is_read(&self.env, request)) {
+        if backpressure::is_outbox_full(io) || !batch.requests.iter().any(|request| is_read(&self.env, request)) {
             return;
         }
         let mut waiting: HashSet<SocketId> = self.batches.held_back.clients_of(from).collect();
@@ -82,6 +79,9 @@ impl Shard {
         from: usize,
         closed: &HashSet<SocketId>,
     ) -> bool {
+        for &socket in closed {
+            self.batches.release_commands_of((from, socket));
+        }
         let has_any = |shard: &Shard| shard.batches.held_back.clients_of(from).any(|socket| closed.contains(&socket));
         while has_any(self)
             && let Some((from, batch)) = self.batches.held_back.take_next(|queue| queue.from == from)
@@ -94,9 +94,8 @@ impl Shard {
     /// if slots are about to move. Stops at the first batch that does not finish.
     pub(in crate::shard) fn run_held_back(&mut self, io: &mut ShardIo) {
         let is_moving = self.gates.moving;
-        while !self.client_memory.tick.is_resting()
-            && let Some((from, batch)) =
-                self.batches.next_held_back(&self.gates, io, |queue| is_moving || queue.has_light())
+        while let Some((from, batch)) =
+            self.batches.next_held_back(&self.gates, io, |queue| is_moving || queue.has_light())
             && self.run_requests(io, from, batch, u64::MAX)
         {}
     }
@@ -104,7 +103,6 @@ impl Shard {
     /// Runs the held-back batches of heavy (low-priority) clients until their time slice ends.
     pub(in crate::shard) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
         while self.fairness.has_slice_left()
-            && !self.client_memory.tick.is_resting()
             && let Some((from, batch)) = self.batches.next_held_back(&self.gates, io, |queue| !queue.has_light())
             && self.run_in_slice(io, from, batch)
         {}
@@ -194,6 +192,12 @@ impl Shard {
                 rest.push(request.origin, request.command, args, request.slot);
             } else if is_late {
                 return None;
+            } else if shard.gates.large_replies
+                && let Some(bytes) = shard.credit_for_request(from, request, args)
+            {
+                rare_path!("a remote reply waits for credit");
+                shard.batches.unread.hold_for_credit(from, request, args, user.clone());
+                post_notice(io, from, Notice::NeedsCredit(request.origin.socket, bytes));
             } else if is_script {
                 // A script waits for locks and pauses by itself. Its client has no other command in flight.
                 let script = RemoteScript { from, user: user.as_deref(), request, args };
@@ -211,6 +215,15 @@ impl Shard {
             self.batches.held_back.put_back(from, rest);
         }
         is_done
+    }
+
+    /// Returns the credit that the client of another shard must take before its command runs here, if any.
+    fn credit_for_request(&self, from: usize, request: &Request, args: &Args<'_>) -> Option<usize> {
+        let Request { origin, command, .. } = *request;
+        if origin.has_credit || origin.from_primary || self.batches.unread.contains((from, origin.socket)) {
+            return None;
+        }
+        self.client_memory.credit_to_run(&self.env, self.data.keyspace(), command, origin.database.into(), args)
     }
 
     /// Defers a command if its client is not reading replies, a client pause applies to it, or its keys are locked. Any
@@ -284,7 +297,6 @@ impl Shard {
 
     /// Returns an executed batch to the shard that sent it.
     pub(in crate::shard) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        self.client_memory.note_replies(batch.replies.buf.len(), self.env.now.steady_ms);
         if from == self.env.id {
             self.deliver_replies(io, batch);
         } else {

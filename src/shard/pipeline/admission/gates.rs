@@ -20,6 +20,8 @@ pub(crate) struct Gates {
     pub full: bool,
     /// A write from another executor waits for room. It concerns no client of this shard, so `any` leaves it out.
     pub lacks_room: bool,
+    /// This shard has recently built a large reply, so reads may need credit.
+    pub large_replies: bool,
     /// Some keys of this shard are locked.
     pub locks: bool,
     /// The node's role, or the state of its data, may forbid commands.
@@ -49,6 +51,7 @@ impl Gates {
             | self.paused
             | self.memory_limit
             | self.full
+            | self.large_replies
             | self.locks
             | self.guarded
             | self.writers_wait.is_some()
@@ -66,6 +69,7 @@ impl Shard {
             import_mode: self.env.config.import_mode,
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
+            large_replies: self.client_memory.large_replies.any(),
             locks: !self.transactions.lock_table().is_idle(),
             guarded: self.env.may_refuse_commands(),
             lacks_room: self.gates.lacks_room,

@@ -393,6 +393,7 @@ pub(crate) fn origin(number: u32, database: u16) -> Origin {
         routing: Default::default(),
         from_primary: true,
         heavy: false,
+        has_credit: false,
     }
 }
 

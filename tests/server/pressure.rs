@@ -1,0 +1,210 @@
+//! A cache under pressure keeps its keys and its clients: one limit, provisional data, and credit for large work.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::common::conn::{Conn, Reply, encode};
+use crate::common::{Server, data_bytes, info_number, ok, raise_open_files, wait_until, wait_until_data_fits};
+use crate::memory_limit::Container;
+
+const MIB: u64 = 1 << 20;
+
+fn start(container: &Container, shards: usize, policy: &str) -> (Server, Conn) {
+    let args = format!("--shards {shards} --shards-active {shards} --maxmemory 75% --maxmemory-policy {policy}");
+    let server = container.start(&args.split(' ').collect::<Vec<_>>());
+    let conn = server.conn();
+    (server, conn)
+}
+
+fn fill(conn: &mut Conn, mib: u64) {
+    let value = "v".repeat(100_000);
+    while data_bytes(conn) < mib * MIB {
+        let first = conn.ok("DBSIZE").int();
+        (first..first + 10).for_each(|key| assert_eq!(conn.argv(&["SET", &format!("filler{key}"), &value]), ok()));
+    }
+}
+
+#[test]
+fn only_measured_memory_lowers_the_limit_and_then_also_for_refusals() {
+    raise_open_files(5000);
+    for container in Container::of_each_version(128 * MIB) {
+        let (server, mut conn) = start(&container, 2, "volatile-lru");
+        fill(&mut conn, 88);
+        let mut pool: Vec<Conn> = (0..2000).map(|_| server.conn()).collect();
+        pool.iter_mut().for_each(|client| _ = client.ok("PING"));
+        let wait_for_limit = |conn: &mut Conn, kernel_mib: u64, mib: u64| {
+            container.set_kernel_bytes(kernel_mib * MIB);
+            wait_until("the limit follows", || info_number(conn, "effective_maxmemory") == mib * MIB);
+        };
+        wait_for_limit(&mut conn, 13, 95);
+        wait_for_limit(&mut conn, 8, 96);
+        let holders = pool[..5].iter_mut().map(|client| client.cmd("SET lock 1 NX EX 600")).filter(|it| *it == ok());
+        assert_eq!((holders.count(), info_number(&mut conn, "evicted_keys")), (1, 0));
+        wait_for_limit(&mut conn, 22, 86);
+        wait_until("the lock is evicted", || conn.ok("EXISTS lock").int() == 0);
+        wait_until("no other lock is granted", || conn.cmd("SET lock 1 NX EX 600").is_error());
+        drop(pool);
+        wait_for_limit(&mut conn, 22, 96);
+        wait_until("writes resume", || conn.cmd("SET new 1") == ok());
+    }
+}
+
+#[test]
+fn temporary_keys_evict_nothing_even_beside_other_writers() {
+    let copies = "for n = 2, #KEYS do redis.call('COPY', KEYS[1], KEYS[n]) redis.call('BITCOUNT', KEYS[n]) end \
+        for n = 1, 1000000 do end return redis.call('DEL', unpack(KEYS, 2))";
+    let block = |keys: &str, more: &str| {
+        let (source, targets) = keys.split_once(' ').unwrap();
+        let steps: String = targets.split(' ').map(|key| format!("BITOP NOT {key} {source}\n")).collect();
+        format!("MULTI\n{steps}{more}DEL {targets}\nEXEC\n")
+    };
+    for shards in ["1", "3"] {
+        let server =
+            Server::basalt(&["--shards", shards, "--shards-active", shards, "--maxmemory-policy", "allkeys-lru"]);
+        let (mut conn, mut writer) = (server.conn(), server.conn());
+        fill(&mut conn, 30);
+        conn.ok("SETRANGE {s} 3000000 x");
+        let limit = data_bytes(&mut conn) + MIB;
+        conn.ok(&format!("CONFIG SET maxmemory {limit}"));
+        for keys in ["{s} a b c d e", "{s} {s}a {s}b {s}c {s}d {s}e"] {
+            for lines in [block(keys, ""), block(keys, "DBSIZE\n"), format!("EVAL \"{copies}\" 6 {keys}\n")] {
+                let is_done = AtomicBool::new(false);
+                let last = std::thread::scope(|scope| {
+                    scope.spawn(|| {
+                        for key in (0..9).cycle().take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                            writer.ok(&format!("SET tiny{key} 1"));
+                        }
+                    });
+                    conn.send_raw(lines.as_bytes()).unwrap();
+                    let mut replies: Vec<_> = lines.lines().map(|_| conn.read()).collect();
+                    is_done.store(true, Ordering::Relaxed);
+                    replies.pop().unwrap().unwrap()
+                });
+                let deleted = if let Reply::Array(replies) = &last { replies.last().unwrap() } else { &last };
+                assert_eq!((deleted.int(), info_number(&mut conn, "evicted_keys")), (5, 0), "{shards} shards: {lines}");
+            }
+        }
+        // What a block keeps counts once it has ended.
+        ["MULTI", "COPY {s} a", "COPY {s} b", "EXEC"].iter().for_each(|line| _ = conn.ok(line));
+        wait_until_data_fits(&mut conn, limit);
+    }
+}
+
+#[test]
+fn blocks_that_do_not_fit_side_by_side_all_run() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 2, "allkeys-lru");
+    fill(&mut conn, 88);
+    for (count, bytes) in [(400, 4000), (16, 100_000)] {
+        let sets = (0..count).flat_map(|key| encode(&["SET", &key.to_string(), &"v".repeat(bytes)]));
+        let block = &[encode(&["MULTI"]), sets.collect(), encode(&["EXEC"])].concat();
+        std::thread::scope(|scope| {
+            for mut client in [(); 24].map(|()| server.conn()) {
+                scope.spawn(move || {
+                    for part in block.chunks(50_000) {
+                        client.send_raw(part).unwrap();
+                        std::thread::sleep(Duration::from_millis(2));
+                    }
+                    (0..=count).for_each(|_| assert!(!client.read().unwrap().is_error()));
+                    assert_eq!(client.read().unwrap().items(), vec![ok(); count]);
+                });
+            }
+        });
+    }
+    assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
+}
+
+/// Stores 1 MB as strings and as a list, and returns the MGET for the strings.
+fn store_items(conn: &mut Conn) -> String {
+    let value = "v".repeat(4000);
+    for key in 0..250 {
+        conn.argv(&["SET", &key.to_string(), &value]);
+        conn.argv(&["RPUSH", "list", &value]);
+    }
+    (0..250).fold("MGET".to_owned(), |line, key| format!("{line} {key}"))
+}
+
+#[test]
+fn a_burst_of_large_replies_stays_within_the_container_on_every_path() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    for shards in [1, 4] {
+        let (server, mut conn) = start(&container, shards, "allkeys-lru");
+        let mget = store_items(&mut conn);
+        fill(&mut conn, 188);
+        let before = server.peak_rss();
+        for lines in [
+            format!("{mget}\n"),
+            format!("WATCH w\nMULTI\n{mget}\nEXEC\n"),
+            "LRANGE list 0 -1\n".to_owned(),
+            "LRANGE list 0 -1\nLLEN list\n".to_owned(),
+            "MULTI\nLRANGE list 0 -1\nEXEC\n".to_owned(),
+            "EVAL \"return redis.call('LRANGE', KEYS[1], 0, -1)\" 1 list\n".to_owned(),
+        ] {
+            let read = |conn: &mut Conn| lines.lines().map(|_| conn.read().unwrap()).collect::<Vec<_>>();
+            conn.send_raw(lines.as_bytes()).unwrap();
+            let expected = read(&mut conn);
+            let mut clients = [(); 100].map(|()| server.conn());
+            // Small replies must not make the node expect small ones.
+            clients.iter_mut().for_each(|client| (0..3).for_each(|_| _ = client.ok("MGET a b c d")));
+            std::thread::scope(|scope| {
+                server.signal(libc::SIGSTOP);
+                for client in &mut clients {
+                    client.send_raw(lines.as_bytes()).unwrap();
+                    scope.spawn(|| assert!(read(client) == expected));
+                }
+                server.signal(libc::SIGCONT);
+            });
+            let grown = server.peak_rss() - before;
+            assert!(grown < 48 * MIB, "{} MiB on {shards} shards: {lines:.40}", grown / MIB);
+        }
+        assert_eq!((info_number(&mut conn, "evicted_clients"), info_number(&mut conn, "evicted_keys")), (0, 0));
+    }
+}
+
+#[test]
+fn slow_readers_keep_their_connections_and_stalled_ones_make_way() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 2, "allkeys-lru");
+    let mget = store_items(&mut conn);
+    fill(&mut conn, 88);
+    let ask = || {
+        let mut client = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+        client.write_all("LRANGE list 0 -1\n".repeat(8).as_bytes()).unwrap();
+        client
+    };
+    let is_slow = &AtomicBool::new(true);
+    std::thread::scope(|scope| {
+        for mut reader in [(); 4].map(|()| ask()) {
+            scope.spawn(move || {
+                for _ in 0..400 {
+                    reader.read_exact(&mut [0; 20_000]).unwrap();
+                    std::thread::sleep(Duration::from_millis(if is_slow.load(Ordering::Relaxed) { 30 } else { 0 }));
+                }
+            });
+        }
+        let _stalled = [(); 16].map(|()| ask());
+        wait_until("stalled clients are closed", || {
+            assert_eq!(conn.argv(&["SET", "small", &"v".repeat(3000)]), ok());
+            info_number(&mut conn, "evicted_clients") > 0
+        });
+        is_slow.store(false, Ordering::Relaxed);
+        assert_eq!(conn.ok(&mget).items().len(), 250);
+    });
+}
+
+#[test]
+fn the_memory_of_a_burst_comes_back_on_many_shards() {
+    let server = Server::basalt(&["--shards", "63", "--shards-active", "63"]);
+    let mget = store_items(&mut server.conn());
+    let request = format!("{mget}{}\n", &mget["MGET".len()..]);
+    let mut clients = [(); 100].map(|()| server.conn());
+    clients.iter_mut().for_each(|client| _ = client.ok("MGET a b c d"));
+    let before = server.rss();
+    for _ in 0..3 {
+        clients.iter_mut().for_each(|client| client.send_raw(request.as_bytes()).unwrap());
+        clients.iter_mut().for_each(|client| assert_eq!(client.read().unwrap().items().len(), 500));
+    }
+    wait_until("the buffers are returned", || server.rss() < before + 45 * MIB);
+}
