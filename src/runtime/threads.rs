@@ -102,7 +102,7 @@ fn run_with_glommio<T>(ring_depth: usize, run: impl FnOnce(Option<&LocalExecutor
     // The thread is already pinned if a CPU was given. `Placement::Fixed` would read the topology of all CPUs again
     // for each executor, and fail without /sys.
     let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES).preempt_timer(NEVER);
-    let executor = builder.ring_depth(ring_depth).make().map_err(|error| match error {
+    let executor = memory::permanently(|| builder.ring_depth(ring_depth).make()).map_err(|error| match error {
         GlommioError::IoError(error) => SpawnError::Executor(error),
         error => SpawnError::Executor(io::Error::other(error.to_string())),
     })?;
