@@ -4,7 +4,8 @@ use std::process::Command;
 
 use crate::common::json::{Generator, create_huge};
 use crate::common::server::basalt_binary;
-use crate::common::{Kind, Node, seed, wait_until};
+use crate::common::{Kind, Node, seed, tool, wait_until};
+use crate::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
 use crate::wait_loaded;
 
 #[track_caller]
@@ -88,4 +89,31 @@ fn check_rdb_reads_documents_and_finds_invalid_text() {
     std::fs::write(&file, bytes).unwrap();
     let (is_valid, report) = check();
     assert!(!is_valid && report.contains("ReJSON-RL"), "{report}");
+}
+
+/// Earlier versions logged the option, which only a RESP3 client may send.
+#[test]
+fn a_file_with_the_reply_format_of_a_pop_loads() {
+    let file = commands(
+        "JSON.SET doc $ [1,2,3,{},5]; JSON.ARRPOP doc FORMAT STRINGS; JSON.ARRPOP doc FORMAT EXPAND $; \
+         MULTI; JSON.ARRPOP doc format expand1 $ 0; EXEC",
+    );
+    let server = start_from(&[(MANIFEST, LISTING.as_bytes()), (INCREMENT, &file)], &[]).unwrap();
+    assert_eq!(server.conn().ok("JSON.GET doc").text(), "[2,3]");
+    tool::run(&format!("check-aof {}", server.dir().join(MANIFEST).display()));
+}
+
+/// Earlier versions cannot replay the option.
+#[test]
+fn the_reply_format_of_a_pop_is_not_logged() {
+    let mut node = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("appendfsync", "always")]);
+    let mut conn = node.conn();
+    conn.ok("HELLO 3");
+    conn.ok(r#"JSON.SET doc $ {"format":[1,2,3]}"#);
+    conn.ok("JSON.ARRPOP doc FORMAT EXPAND $.format");
+    conn.ok("JSON.ARRPOP doc FORMAT STRINGS format 0");
+    let file = std::fs::read_to_string(node.file.with_file_name(INCREMENT)).unwrap();
+    assert!(!file.contains("FORMAT"), "{file}");
+    let digest = conn.ok("DEBUG DIGEST").text();
+    assert_eq!(digest_after_a_kill(&mut node), digest);
 }

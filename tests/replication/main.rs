@@ -17,6 +17,7 @@ mod dialects;
 mod digests;
 mod empty_primary;
 mod equality;
+mod every_write;
 mod failover;
 mod following;
 mod frames;

@@ -67,8 +67,10 @@ fn insert(
 /// `JSON.ARRPOP key [FORMAT format] [path [index]]`
 pub(crate) fn arrpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let has_format = args.len() > 3 && args.is(2, "format");
+    // Earlier versions of Basalt log the FORMAT of a RESP3 client, although a replay runs in RESP2.
+    let needs_format = has_format && !ctx.keys.is_from_primary();
     let format =
-        if has_format { Format::parse(args.opt(3), Format::Strings, ctx.out.proto())? } else { Format::Strings };
+        if needs_format { Format::parse(args.opt(3), Format::Strings, ctx.out.proto())? } else { Format::Strings };
     let path_at = if has_format { 4 } else { 2 };
     let path = path_or_root(args, path_at);
     if format != Format::Strings && path::is_legacy(path) {
@@ -83,6 +85,9 @@ pub(crate) fn arrpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             value.at(position).inspect(|_| edits.remove(location, position..position + 1)).map(Document::from)
         }))
     })?;
+    if has_format {
+        propagate_without_format(ctx, args.get(1), path, index);
+    }
     updated.reply(&mut ctx.out, NO_ARRAY, |out, popped| match popped {
         Some(popped) => {
             format.write(out, popped.root(), &Layout::default());
@@ -90,6 +95,14 @@ pub(crate) fn arrpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         None => out.null(),
     })
+}
+
+/// Logs a JSON.ARRPOP in a form that is valid in RESP2.
+fn propagate_without_format(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], index: i64) {
+    // The legacy path `format` would be taken for the option.
+    let dotted = path.eq_ignore_ascii_case(b"format").then(|| [b".", path].concat());
+    let path = dotted.as_deref().unwrap_or(path);
+    ctx.propagate_as(&[b"JSON.ARRPOP", key, path, itoa::Buffer::new().format(index).as_bytes()]);
 }
 
 /// `JSON.ARRTRIM key path start stop`

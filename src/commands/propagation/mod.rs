@@ -5,6 +5,8 @@
 //! with PXAT). The forms match Redis 7.0.
 //!
 //! Invariants
+//! - The logged form needs nothing of the client but its database. A replay runs in RESP2, without the client's user
+//!   or modes, and outside any script. `tests/replication/every_write.rs` checks each option of each write.
 //! - Each shard reuses one [`Propagation`], so a command only allocates if its rewritten form outgrows the reused
 //!   buffer.
 //! - While the write log is off, handlers receive no [`Propagation`], and a call to rewrite the command costs only one
