@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::{Ctx, Error, Outcome};
 use crate::base::margin::Margin;
 use crate::base::{cgroup, memory, provisional};
+use crate::tracking;
 use crate::types::{Growth, MemoryLimit, lazy_free};
 
 /// Growth up to this size is not checked, because reading the node's memory use costs a cache miss per shard.
@@ -96,7 +97,13 @@ impl Room {
         }
         let MemoryLimit { maxmemory, evicts, can_shrink, .. } = self.limit;
         let is_small = self.added_bytes.get() - self.carried_bytes <= MAX_SMALL_GROWTH_BYTES;
-        let max_bytes = if is_small || evicts || can_shrink { ceiling(self.limit) } else { maxmemory };
+        let may_exceed = is_small || evicts || can_shrink;
+        // The tracking tables give way afterwards.
+        let max_bytes = ceiling(self.limit).min(if may_exceed {
+            usize::MAX
+        } else {
+            maxmemory.saturating_add(tracking::all_bytes())
+        });
         (is_small || growth.total_bytes <= maxmemory) && self.promise(growth.added_bytes, max_bytes)
     }
 

@@ -196,6 +196,8 @@ pub const BLOCK_EVICTION_STALL: Duration = Duration::from_millis(250);
 pub const TRACKING_EVICTIONS_PER_READ: usize = 100;
 /// Maximum keys evicted from the tracking table per housekeeping round (ten per second): some milliseconds of work.
 pub const TRACKING_EVICTIONS_PER_ROUND: usize = 2_500;
+/// Maximum bytes evicted from the tracking table per tick after `maxmemory` was lowered: about a millisecond of work.
+pub(crate) const TRACKING_EVICTION_BYTES_PER_TICK: usize = 128 * 1024;
 
 /// Once this many subscribers have unsent messages, sending waits for a tick without new messages, so that each send
 /// carries several.

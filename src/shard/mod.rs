@@ -448,6 +448,7 @@ impl Shard {
             // Changes made by expiry and eviction outside commands.
             self.process_key_changes(io, None);
         }
+        self.end_tracking_tick(io);
         if !lazy_free::is_empty() {
             self.data.upkeep_mut().free_in_background(&self.env);
         }

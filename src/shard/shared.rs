@@ -29,7 +29,7 @@ use crate::runtime::SharedListeners;
 use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
-use crate::tracking::{CachedKeys, Inbox, Routes};
+use crate::tracking::{CachedKeys, Inbox, Roster, Routes};
 use crate::transaction::blocked_moves::BlockedMoves;
 use crate::transaction::summary::LockSummary;
 
@@ -107,6 +107,7 @@ pub(crate) struct Clients {
 #[derive(Default)]
 pub(super) struct Tracking {
     pub cached: CachedKeys,
+    pub roster: Roster,
     /// The `CLIENT TRACKING ... REDIRECT` targets of all clients.
     pub routes: Routes,
 }

@@ -194,7 +194,8 @@ impl Data {
         let (Some(driver), keyspace, now_ms) = (&mut self.tier, &mut self.keyspace, env.now.steady_ms) else { return };
         let (tier, is_short) =
             (driver.tier, data_bytes > threshold!(MAX_WARM_BYTES).min(limit_bytes / 100 * SPILL_PERCENT));
-        tier.set_limit_bytes(limit_bytes);
+        // The tier compares this with all the data, but nothing is spilled for the tracking tables' surplus.
+        tier.set_limit_bytes(limit_bytes.saturating_add(super::eviction::surplus_bytes(env)));
         keyspace.tiering.warmed_bytes = 0;
         if is_short && tier.queue.takes_writes() && keyspace.tiering.spiller.has_work(now_ms) && tier.extents.has_room()
         {

@@ -11,7 +11,7 @@ pub(crate) mod tracking;
 use self::pubsub::Publisher;
 use self::tracking::Invalidator;
 use super::data::key_changes::Author;
-use super::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
+use super::limits::{TRACKING_EVICTION_BYTES_PER_TICK, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
 use super::pipeline::call::Call;
 use super::{Shard, ShardIo};
 use crate::pubsub::Audience;
@@ -74,11 +74,28 @@ impl Shard {
             self.set_gates();
         }
         self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
+        self.fit_tracking_table(0);
     }
 
-    /// Shrinks the tracking table gradually after its limit was lowered or slots were lost, and stops recording key
-    /// changes once it is empty. Runs ten times per second.
+    /// Makes the tracking table give way to the data.
+    #[inline]
+    pub(super) fn end_tracking_tick(&mut self, io: &mut ShardIo) {
+        if !self.tracking.table().is_empty() && self.fit_tracking_table(TRACKING_EVICTION_BYTES_PER_TICK) {
+            io.tick_again();
+        }
+    }
+
+    /// Runs one step of [`Invalidator::enforce_room`], and returns whether another is needed.
+    #[cold]
+    fn fit_tracking_table(&mut self, step_bytes: usize) -> bool {
+        let room = (self.env.config.maxmemory > 0).then(|| self.data.tracking_room(&self.env));
+        self.invalidator().enforce_room(room, step_bytes)
+    }
+
+    /// Shrinks the tracking table gradually after its limit was lowered, clients have left or slots were lost, and
+    /// stops recording key changes once it is empty. Runs ten times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
+        self.tracking.forget_departed_clients(&self.env);
         self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);

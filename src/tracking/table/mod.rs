@@ -7,18 +7,26 @@
 //!
 //! Each slot has its own hash table, which moves between shards without copying.
 
+mod bytes;
+
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::ops::Range;
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
+use self::bytes::CountedBytes;
+pub(crate) use self::bytes::all_bytes;
 use super::Tracker;
+use crate::base::memory::good_size;
+use crate::base::transit::capacity_of;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::slots::{SLOTS, slot_of};
 
-/// Up to this many readers are kept in a vector and searched linearly.
-const MAX_LINEAR_READERS: usize = 8;
+/// Up to this many readers are kept in a vector and searched linearly. A map takes up to 2.5 times the memory.
+const MAX_LINEAR_READERS: usize = if cfg!(test) { 8 } else { 64 };
+/// The memory of a [`Part`] in the tree of slots, whose nodes are about two thirds full.
+const PART_BYTES: usize = size_of::<(u16, Part)>() * 3 / 2;
 /// The number of slots whose keys are counted together.
 const SLOTS_PER_GROUP: u16 = 128;
 
@@ -115,6 +123,19 @@ impl Readers {
         })
     }
 
+    fn retain(&mut self, mut keeps: impl FnMut(Tracker) -> bool) {
+        let mut keeps_all = true;
+        self.for_each(|reader| keeps_all &= keeps(reader.tracker()));
+        if !keeps_all {
+            // A new collection has the size and the form that suit the remaining readers.
+            std::mem::take(self).for_each(|reader| {
+                if keeps(reader.tracker()) {
+                    self.add(reader);
+                }
+            });
+        }
+    }
+
     pub fn for_each(&self, mut f: impl FnMut(Reader)) {
         match self {
             Readers::Few(readers) => readers.iter().copied().for_each(f),
@@ -133,16 +154,71 @@ struct Entry {
     readers: Readers,
 }
 
+impl Entry {
+    fn size(&self) -> Size {
+        let reader_bytes = match &self.readers {
+            Readers::Few(readers) => capacity_of(readers),
+            Readers::Many(readers) => readers.allocation_size(),
+        };
+        Size { keys: 1, items: self.readers.len(), bytes: good_size(self.key.len()) + good_size(reader_bytes) }
+    }
+}
+
+/// The size of an entry, a part or a table.
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    keys: usize,
+    /// The total number of readers over all keys.
+    items: usize,
+    bytes: usize,
+}
+
+impl Size {
+    const NONE: Size = Size { keys: 0, items: 0, bytes: 0 };
+
+    /// Updates a sum after one of its terms has changed.
+    fn replace(&mut self, old: Size, new: Size) {
+        self.keys = self.keys + new.keys - old.keys;
+        self.items = self.items + new.items - old.items;
+        self.bytes = self.bytes + new.bytes - old.bytes;
+    }
+}
+
+/// The position of a [sweep](Table::sweep).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cursor {
+    slot: u16,
+    bucket: usize,
+    /// The size of the slot's hash table. A resize moves the entries, so the slot is then swept again.
+    buckets: usize,
+}
+
 /// The tracked keys of one slot. It has its own hasher, because it may move to another shard.
 #[derive(Debug, Default)]
 pub struct Part {
     entries: HashTable<Entry>,
     hasher: DefaultHashBuilder,
-    /// The total number of readers over all its keys.
-    items: usize,
+    /// The sum of the entries' sizes.
+    contents: Size,
+    /// The memory of the entries and the part itself.
+    bytes: CountedBytes,
 }
 
 impl Part {
+    fn size(&self) -> Size {
+        Size { bytes: self.bytes.get(), ..self.contents }
+    }
+
+    /// Records that an entry was added, changed or removed, here and in the `counts` of the table.
+    fn count_change(&mut self, counts: &mut Counts, slot: u16, old: Size, new: Size) {
+        let before = self.size();
+        self.contents.replace(old, new);
+        let own_bytes =
+            if self.entries.is_empty() { 0 } else { PART_BYTES + good_size(self.entries.allocation_size()) };
+        self.bytes.set(self.contents.bytes + own_bytes);
+        counts.replace(slot, before, self.size());
+    }
+
     pub(crate) fn into_keys(self) -> impl Iterator<Item = (Box<[u8]>, Readers)> {
         self.entries.into_iter().map(|Entry { key, readers }| (key, readers))
     }
@@ -157,8 +233,7 @@ pub struct Table {
 
 #[derive(Debug)]
 struct Counts {
-    keys: usize,
-    items: usize,
+    total: Size,
     /// The number of keys in each group of [`SLOTS_PER_GROUP`] slots, so that a random key is found without visiting
     /// all slots.
     keys_by_group: [usize; (SLOTS / SLOTS_PER_GROUP) as usize],
@@ -166,36 +241,34 @@ struct Counts {
 
 impl Default for Counts {
     fn default() -> Counts {
-        Counts { keys: 0, items: 0, keys_by_group: [0; (SLOTS / SLOTS_PER_GROUP) as usize] }
+        Counts { total: Size::NONE, keys_by_group: [0; (SLOTS / SLOTS_PER_GROUP) as usize] }
     }
 }
 
 impl Counts {
-    fn add(&mut self, slot: u16, keys: usize, items: usize) {
-        self.keys += keys;
-        self.items += items;
-        self.keys_by_group[usize::from(slot / SLOTS_PER_GROUP)] += keys;
-    }
-
-    fn subtract(&mut self, slot: u16, keys: usize, items: usize) {
-        self.keys -= keys;
-        self.items -= items;
-        self.keys_by_group[usize::from(slot / SLOTS_PER_GROUP)] -= keys;
+    fn replace(&mut self, slot: u16, old: Size, new: Size) {
+        self.total.replace(old, new);
+        let keys = &mut self.keys_by_group[usize::from(slot / SLOTS_PER_GROUP)];
+        *keys = *keys + new.keys - old.keys;
     }
 }
 
 impl Table {
     pub fn is_empty(&self) -> bool {
-        self.counts.keys == 0
+        self.counts.total.keys == 0
     }
 
     pub fn keys(&self) -> usize {
-        self.counts.keys
+        self.counts.total.keys
     }
 
     /// Returns the total number of readers over all keys.
     pub fn items(&self) -> usize {
-        self.counts.items
+        self.counts.total.items
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.counts.total.bytes
     }
 
     pub fn clear(&mut self) {
@@ -212,18 +285,22 @@ impl Table {
     /// Records that a client has read a key.
     pub fn remember(&mut self, key: &[u8], reader: Reader) {
         let slot = slot_of(key);
-        let Part { entries, hasher, items } = self.parts.entry(slot).or_default();
+        let part = self.parts.entry(slot).or_default();
+        let Part { entries, hasher, .. } = part;
         let hash = hasher.hash_one(key);
-        let (new_keys, new_items) = match entries.find_mut(hash, |entry| *entry.key == *key) {
-            Some(entry) => (0, usize::from(entry.readers.add(reader))),
+        let (old, new) = match entries.find_mut(hash, |entry| *entry.key == *key) {
+            Some(entry) => {
+                let old = entry.size();
+                entry.readers.add(reader);
+                (old, entry.size())
+            }
             None => {
                 let entry = Entry { key: key.into(), readers: Readers::Few(vec![reader]) };
-                entries.insert_unique(hash, entry, |entry| hasher.hash_one(&*entry.key));
-                (1, 1)
+                let inserted = entries.insert_unique(hash, entry, |entry| hasher.hash_one(&*entry.key));
+                (Size::NONE, inserted.get().size())
             }
         };
-        *items += new_items;
-        self.counts.add(slot, new_keys, new_items);
+        part.count_change(&mut self.counts, slot, old, new);
     }
 
     pub fn readers(&self, slot: u16, key: &[u8]) -> Option<&Readers> {
@@ -256,7 +333,7 @@ impl Table {
     pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
         let used: Vec<u16> = self.parts.range(slots.clone()).map(|(slot, _)| *slot).collect();
         let parts: Vec<_> = used.iter().filter_map(|slot| self.parts.remove_entry(slot)).collect();
-        parts.iter().for_each(|(slot, part)| self.counts.subtract(*slot, part.entries.len(), part.items));
+        parts.iter().for_each(|(slot, part)| self.counts.replace(*slot, part.size(), Size::NONE));
         parts
     }
 
@@ -264,9 +341,41 @@ impl Table {
     /// slots.
     pub fn insert_slots(&mut self, parts: Vec<(u16, Part)>) {
         for (slot, part) in parts {
-            self.counts.add(slot, part.entries.len(), part.items);
+            self.counts.replace(slot, Size::NONE, part.size());
             assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two shards");
         }
+    }
+
+    /// Removes the readers that `keeps` rejects, visiting about `max_visits` buckets and readers from `cursor` on.
+    /// Returns where to continue, or `None` at the end of the table.
+    pub(crate) fn sweep(
+        &mut self,
+        mut cursor: Cursor,
+        max_visits: usize,
+        mut keeps: impl FnMut(Tracker) -> bool,
+    ) -> Option<Cursor> {
+        let mut visits = 0;
+        while visits < max_visits {
+            let (&slot, part) = self.parts.range_mut(cursor.slot..).next()?;
+            let buckets = part.entries.num_buckets();
+            let bucket = if slot == cursor.slot && buckets == cursor.buckets { cursor.bucket } else { 0 };
+            cursor = if bucket + 1 < buckets {
+                Cursor { slot, bucket: bucket + 1, buckets }
+            } else {
+                Cursor { slot: slot + 1, ..Cursor::default() }
+            };
+            visits += 1;
+            let Some(entry) = part.entries.get_bucket_mut(bucket) else { continue };
+            let old = entry.size();
+            entry.readers.retain(&mut keeps);
+            let new = entry.size();
+            visits += old.items;
+            part.count_change(&mut self.counts, slot, old, new);
+            if new.items == 0 {
+                self.remove(slot, |_| Some(bucket));
+            }
+        }
+        Some(cursor)
     }
 
     /// Removes the entry in the bucket that `choose` returns. Shrinks the slot's hash table if it has become sparse.
@@ -274,13 +383,13 @@ impl Table {
         let part = self.parts.get_mut(&slot)?;
         let bucket = choose(part)?;
         let (entry, _) = part.entries.get_bucket_entry(bucket).ok()?.remove();
-        part.items -= entry.readers.len();
-        self.counts.subtract(slot, 1, entry.readers.len());
         let Part { entries, hasher, .. } = part;
-        if entries.is_empty() {
-            self.parts.remove(&slot);
-        } else if entries.len() < entries.num_buckets() / 8 {
+        if entries.len() < entries.num_buckets() / 8 {
             entries.shrink_to(2 * entries.len(), |entry| hasher.hash_one(&*entry.key));
+        }
+        part.count_change(&mut self.counts, slot, entry.size(), Size::NONE);
+        if part.entries.is_empty() {
+            self.parts.remove(&slot);
         }
         Some(entry)
     }

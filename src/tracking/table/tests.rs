@@ -82,6 +82,8 @@ enum Step {
     TakeAny(u64),
     /// Moves the slots from this one on to another table and back.
     Move(u16),
+    /// Removes the readers of this shard, in small steps.
+    Sweep(ExecutorId),
     Clear,
 }
 
@@ -93,6 +95,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         3 => (0u8..40).prop_map(Step::Take),
         2 => any::<u64>().prop_map(Step::TakeAny),
         1 => (0..SLOTS).prop_map(Step::Move),
+        1 => (0usize..3).prop_map(Step::Sweep),
         1 => Just(Step::Clear),
     ]
 }
@@ -124,6 +127,14 @@ proptest! {
                     table.insert_slots(other.take_slots(&(0..SLOTS)));
                     prop_assert_eq!((other.keys(), other.items()), (0, 0));
                 }
+                Step::Sweep(shard) => {
+                    let mut next = Some(Cursor::default());
+                    while let Some(cursor) = next {
+                        next = table.sweep(cursor, 3, |client| client.shard != shard);
+                    }
+                    model.values_mut().for_each(|readers| readers.retain(|place, _| place.0 != shard));
+                    model.retain(|_, readers| !readers.is_empty());
+                }
                 Step::Clear => {
                     table.clear();
                     model.clear();
@@ -135,6 +146,7 @@ proptest! {
         for (key, readers) in model {
             prop_assert_eq!(table.take(&key).as_ref().map(listed), Some(readers));
         }
+        prop_assert_eq!(table.bytes(), 0);
         prop_assert!(table.is_empty() && table.parts.is_empty() && table.counts.keys_by_group.iter().all(|keys| *keys == 0));
     }
 }

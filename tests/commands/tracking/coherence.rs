@@ -1,8 +1,8 @@
 //! A caching client never keeps an old value.
 
-use super::harness::{Client, key, keys_of, marker_keys, on_all_servers};
+use super::harness::{Client, key, keys_of, launch, marker_keys, on_all_servers};
 use crate::common::conn::{Reply, encode_into};
-use crate::common::{Rng, Server, WAIT_TIMEOUT, seed, wait_until};
+use crate::common::{Launch, Rng, Server, WAIT_TIMEOUT, seed, wait_until};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -83,6 +83,40 @@ fn no_cache_keeps_an_old_value() {
         println!("{kept} values were in caches");
         assert!(kept > 0);
     });
+}
+
+#[test]
+fn no_cache_keeps_an_old_value_while_the_table_gives_way() {
+    let mut rng = Rng::new(seed());
+    for shards in [1, 4] {
+        let server = launch(Launch::basalt().args(&["--maxmemory", "8mb"]), &shards.to_string());
+        let done = AtomicBool::new(false);
+        let mut greedy = Client::tracking(&server, "");
+        let mut missing_keys = (0..).map(|n| format!("{n}{}", "k".repeat(100_000)));
+        let mut read_one = || {
+            greedy.conn.send(&["GET", &missing_keys.next().unwrap()]).unwrap();
+            greedy.reply();
+            greedy.pushes.drain(..).count()
+        };
+        wait_until("the table is full", || read_one() > 0);
+        for _ in 0..5 {
+            let (seed, end) = (rng.next(), Instant::now() + ROUND_TIME);
+            done.store(false, Ordering::Relaxed);
+            std::thread::scope(|scope| {
+                let writer = scope.spawn(|| write(&server, 0, Rng::new(seed), 40, end));
+                let reader = scope.spawn(|| read(&server, Rng::new(!seed), 40, &done));
+                while !writer.is_finished() {
+                    read_one();
+                }
+                done.store(true, Ordering::Relaxed);
+                let cache = reader.join().expect("a reader");
+                // The markers must not be invalidated early.
+                server.conn().ok("CONFIG SET maxmemory 0");
+                settle_caches(&server, shards, vec![cache], 40);
+                server.conn().ok("CONFIG SET maxmemory 8mb");
+            });
+        }
+    }
 }
 
 /// Returns the number of values that were compared.

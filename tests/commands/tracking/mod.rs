@@ -7,6 +7,7 @@
 mod broadcast;
 mod coherence;
 mod harness;
+mod memory;
 mod order;
 mod reads;
 mod redirect;

@@ -176,13 +176,14 @@ fn invalidations_for_evicted_keys_do_not_empty_the_node() {
         let server = launch(Launch::basalt().args(&["--maxmemory-policy", "allkeys-lru"]), shards);
         let mut clients: Vec<Client> = (0..10).map(|_| Client::tracking(&server, how)).collect();
         let mut other = Client::resp2(&server);
-        for n in 0..KEYS {
-            let key = format!("{n}:{}", "k".repeat(1000));
-            other.ok(&format!("SET {key} v"));
+        let keys = || (0..KEYS).map(|n| format!("{n}:{}", "k".repeat(1000)));
+        keys().for_each(|key| drop(other.ok(&format!("SET {key} v"))));
+        // The tracking table gives way first, so the limit must be too low even without it.
+        let limit = data_bytes(&mut other.conn) - EXCESS_BYTES;
+        for key in keys() {
             clients.iter_mut().for_each(|client| client.conn.send(&["GET", &key]).unwrap());
             clients.iter_mut().for_each(|client| assert_eq!(client.reply().text(), "v"));
         }
-        let limit = data_bytes(&mut other.conn) - EXCESS_BYTES;
         other.ok(&format!("CONFIG SET maxmemory {limit}"));
         wait_until_data_fits(&mut other.conn, limit);
         let left = other.cmd("DBSIZE").int();

@@ -97,7 +97,7 @@ impl Budget {
             self.recount(env);
         }
         let bytes = usize::try_from(memory::published_data_bytes() + self.unpublished).unwrap_or(0);
-        bytes.saturating_sub(lazy_free::all_bytes() + self.provisional_bytes())
+        bytes.saturating_sub(lazy_free::all_bytes() + super::surplus_bytes(env) + self.provisional_bytes())
     }
 
     #[inline]

@@ -6,6 +6,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `bookkeeping.rs` | the room of the tracking tables |
 //! | `budget.rs` | the size of the data, and when a write has room |
 //! | `coldness.rs` | which shards evict |
 //! | `steps.rs` | eviction between commands |
@@ -17,6 +18,7 @@
 //! - Writes take the data beyond the overshoot only by the work that is in flight, and add nothing to a larger excess.
 //! - An excess that lasts is found by the next housekeeping, even if no command arrives.
 
+mod bookkeeping;
 mod budget;
 mod coldness;
 mod steps;
@@ -25,6 +27,7 @@ mod waiting;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+pub(crate) use bookkeeping::{TrackingRoom, surplus_bytes};
 use budget::{Budget, Forecast};
 pub(crate) use budget::{Demand, Level};
 pub(crate) use coldness::Report;

@@ -1,6 +1,6 @@
 //! Client-side caching (CLIENT TRACKING) on one shard: records reads of its keys, sends invalidations when they change,
-//! and delivers invalidations from all shards to its clients. Applies `tracking-table-max-keys`. The tables are in
-//! `src/tracking/`.
+//! and delivers invalidations from all shards to its clients. Applies `tracking-table-max-keys`, and keeps the table
+//! within its room in `maxmemory`. The tables are in `src/tracking/`.
 //!
 //! Invariants
 //! - An invalidation arrives after the reply to the read that it outdates, so a client never keeps a stale value.
@@ -16,6 +16,7 @@
 
 mod borrowed;
 mod delivery;
+mod departures;
 mod output;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,8 @@ use hashbrown::HashMap;
 
 pub(crate) use output::send_missed_invalidations;
 
+use self::departures::Departures;
+use crate::base::memory;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags, keys};
 use crate::resp::Args;
@@ -33,11 +36,13 @@ use crate::session::batch::{Batch, Request};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
+use crate::shard::data::eviction::TrackingRoom;
 use crate::shard::data::key_changes::Author;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Notice, ShardIo, post_notice, post_notice_to_others};
 use crate::tracking::{
     Messages, Mode, Part, Place, Prefixes, Reader, Readers, Reason, RouteCache, Settings, Table, Text, Texts, Tracker,
+    all_bytes,
 };
 use crate::types::rng::Rng;
 
@@ -84,6 +89,9 @@ pub(crate) struct Tracking {
     lost_slots: BTreeSet<u16>,
     /// Picks the keys to evict from a full tracking table.
     rng: Rng,
+    departures: Departures,
+    /// The size of the node's data after the table was last fitted into `maxmemory`. `None` without that limit.
+    fitted_node_bytes: Option<usize>,
 }
 
 impl Tracking {
@@ -105,6 +113,8 @@ impl Tracking {
             flushes: Vec::new(),
             lost_slots: BTreeSet::new(),
             rng: Rng::new(seed),
+            departures: Departures::default(),
+            fitted_node_bytes: None,
         }
     }
 
@@ -158,6 +168,19 @@ impl Tracking {
     /// Adds the tracking table entries of slots that arrive from another shard.
     pub(crate) fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
         self.table.insert_slots(readers);
+        self.departures.on_slots_received();
+    }
+
+    /// Frees some of the recorded reads of clients that no longer track.
+    pub(crate) fn forget_departed_clients(&mut self, env: &Env) {
+        let roster = &env.shared.tracking.roster;
+        self.departures.end_grace_periods(roster, env.now.steady_ms);
+        if self.lent_table_has_keys.is_none() {
+            self.departures.sweep(roster, &mut self.table);
+        }
+        if !env.shared.has_tracking_clients() {
+            self.routes = RouteCache::default();
+        }
     }
 
     /// Returns the number of this shard's clients that have tracking on.
@@ -180,14 +203,16 @@ impl Tracking {
         if settings.mode == Mode::Broadcast {
             self.add_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::TracksPrefixes(client.socket, settings.clone()));
+        } else {
+            self.departures.on_enabled(&env.shared.tracking.roster, tracker);
         }
         env.shared.tracking.routes.set(tracker, settings.route(tracker));
         client.tracks = settings.tracks_reads();
         client.tracking = Some(Box::new(settings));
     }
 
-    /// Turns a client's tracking off, and returns whether it was on. As in Redis, its recorded reads stay until the
-    /// keys change, and it is then notified only if it tracks again.
+    /// Turns a client's tracking off, and returns whether it was on. Its recorded reads stay for a few seconds, in
+    /// which it is notified only if it tracks again.
     pub(crate) fn disable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
         let Some(settings) = client.tracking.take() else { return false };
         let tracker = Tracker { shard: env.id, socket: client.socket };
@@ -198,6 +223,8 @@ impl Tracking {
         if settings.mode == Mode::Broadcast {
             self.remove_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
+        } else {
+            self.departures.on_disabled(&env.shared.tracking.roster, tracker, env.now.steady_ms);
         }
         true
     }
@@ -349,13 +376,40 @@ impl Invalidator<'_> {
         };
         let limit = (limit / shares as u64).max(1) as usize;
         for _ in 0..max_keys {
-            let tracking = &mut *self.tracking;
-            if tracking.table.keys() <= limit {
+            if self.tracking.table.keys() <= limit {
                 return;
             }
-            if let Some((key, readers)) = tracking.table.take_random(tracking.rng.next_u64()) {
-                self.notify_readers(&key, &readers);
-            }
+            self.evict_random_key();
+        }
+    }
+
+    /// Evicts random keys while the node's tables exceed their `room`, and this one has more than an equal part of it.
+    /// Returns whether more must be evicted.
+    ///
+    /// One call frees at most `step_bytes` plus the node's growth since the last call, so it keeps pace with any load.
+    pub(crate) fn enforce_room(&mut self, room: Option<TrackingRoom>, step_bytes: usize) -> bool {
+        let earlier_bytes = self.tracking.fitted_node_bytes.take();
+        let Some(TrackingRoom { allowed_bytes, node_bytes }) = room else { return false };
+        let max_bytes = step_bytes + earlier_bytes.map_or(0, |earlier| node_bytes.saturating_sub(earlier));
+        let shared = &self.env.shared;
+        let is_too_large = |table: &Table| {
+            all_bytes() > allowed_bytes && table.bytes() > allowed_bytes / shared.active_shards().max(1)
+        };
+        let bytes_before = self.tracking.table.bytes();
+        let mut freed_bytes = 0;
+        while freed_bytes < max_bytes && is_too_large(&self.tracking.table) {
+            self.evict_random_key();
+            // Other shards must not take the freed entry for data.
+            memory::settle();
+            freed_bytes = bytes_before - self.tracking.table.bytes();
+        }
+        self.tracking.fitted_node_bytes = Some(node_bytes.saturating_sub(freed_bytes));
+        is_too_large(&self.tracking.table)
+    }
+
+    fn evict_random_key(&mut self) {
+        if let Some((key, readers)) = self.tracking.table.take_random(self.tracking.rng.next_u64()) {
+            self.notify_readers(&key, &readers);
         }
     }
 
