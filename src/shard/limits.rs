@@ -103,8 +103,9 @@ pub const STALLED_INPUT_BYTES: usize = 64 * 1024;
 /// The most and the least unsent output at which a client's further commands wait until it reads.
 pub const OUTPUT_PAUSE_BYTES: usize = 64 * 1024 * 1024;
 pub const MIN_OUTPUT_PAUSE_BYTES: usize = 32 * 1024;
-/// The fraction of `maxmemory` that the node spends on replies that postponing could avoid.
-pub(crate) const UNREAD_OUTPUT_DIVISOR: usize = 8;
+/// The fraction of `maxmemory` that the node spends on replies that postponing could avoid. They share the quarter that
+/// resident memory may add with fragmentation.
+pub(crate) const UNREAD_OUTPUT_DIVISOR: usize = 16;
 /// The fraction of the unspent part that one client may take.
 pub(crate) const PAUSE_DIVISOR: usize = 4;
 /// The least credit that a request takes, and the largest reply that needs none. A shard also reads the node's headroom

@@ -100,7 +100,7 @@ fn clients_that_do_not_read_are_paused_and_the_cache_keeps_its_keys() {
             reader.send_raw(request.repeat(ROUNDS).as_bytes()).unwrap();
         }
         wait_until_quiet(&mut conn);
-        // The readers have asked for 150 MB. They share an eighth of maxmemory, and each may be one reply beyond it.
+        // The readers have asked for 150 MB. They share a sixteenth of maxmemory, and each may be one reply beyond it.
         let waiting = info_number(&mut conn, "mem_clients_normal") as usize;
         assert!(waiting < 16 * MIB, "{waiting} bytes wait with {args:?}");
         conn.ok("SET new v");

@@ -237,8 +237,8 @@ mod tests {
             ClientLimits { maxmemory: maxmemory << 20, total: 0, closes_slow_readers }.pause_bytes(reading) >> 10
         };
         assert_eq!([0, 4096].map(|used| pause_kib(0, false, 8192, used)), [64 << 10, 32]);
-        assert_eq!([0, 4, 8].map(|used| pause_kib(64, false, 8192, used)), [2048, 1024, 32]);
-        assert_eq!(pause_kib(384, false, 64, 0), 8192);
+        assert_eq!([0, 4, 8].map(|used| pause_kib(128, false, 8192, used)), [2048, 1024, 32]);
+        assert_eq!(pause_kib(768, false, 64, 0), 8192);
         assert_eq!(pause_kib(64, true, 8192, 192), 8000 << 10);
     }
 }
