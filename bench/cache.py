@@ -11,13 +11,14 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from harness.cache.bursts import bursts
+from harness.cache.bursts import BURSTS, bursts
 from harness.cache.common import verdict
 from harness.cache.compression import compression
 from harness.cache.container import container
 from harness.cache.evicting import evicting
 from harness.cache.hits import hits
 from harness.cache.latency import latency
+from harness.cache.look_aside import mixed
 from harness.cache.memory import overhead, resident
 from harness.cache.value_types import TYPES, types
 from harness.cache.writes import halving, sizes
@@ -58,13 +59,18 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add(resident, maxmemory=(str, "256mb"), **load)
     shifts: dict[str, Option] = {"sizes": (numbers, "30,300,2000,7000,30000,150000,700000,1000")}
     add(types, maxmemory=(str, "64mb"), shards=(int, "0"), only=(names, ",".join(TYPES)), **shifts)
-    add(container, limit=(str, "512m"), maxmemory=(str, "75%"), **load)
+    memory: dict[str, Option] = {"limit": (str, "512m"), "maxmemory": (str, "75%")}
+    contained = add(container, **memory, **load)
+    contained.add_argument("--cgroup", action="store_true", help="use a control group instead of Docker; needs root")
+    pace: dict[str, Option] = {"minutes": (positive, "30"), "warm_up": (int, "5"), "rate": (positive, "700")}
+    add(mixed, clients=(positive, "2000"), shards=(int, "0"), policy=(str, POLICY), **memory, **pace)
     add(overhead, keys=(positive, "1000000"), shards=(numbers, "0,1,3"), settle=(float, "2"))
     add(evicting, maxmemory=(str, "64mb"), policies=policies, peer_policy=(str, "allkeys-lru"), rounds=(positive, "15"))
     add(sizes, sizes=(numbers, "100,1000,16000,300000,6000000"), rounds=(positive, "7"))
     add(halving, keys=(positive, "5000000"), shards=(numbers, "0"), rounds=(positive, "5"))
     burst: dict[str, Option] = {"clients": (positive, "2000"), "size": (positive, "10000"), "rounds": (positive, "12")}
-    add(bursts, limits=(numbers, "256,512,2048"), shards=(numbers, "0,1,63"), **burst)
+    burst |= {"only": (names, ",".join(BURSTS)), "maxmemory": (str, "75%"), "settle": (float, "5")}
+    add(bursts, limits=(numbers, "256,512,2048"), shards=(numbers, "0,1,8,63"), **burst)
     replays = add(hits, policies=policies, shards=(numbers, "1,4"))
     replays.add_argument("--no-estimates", action="store_true", help="leave out the replays at other sizes")
     replays.add_argument("traces", metavar="TRACE", nargs="+", type=Path, help="one key per line; may end in .xz")

@@ -1,4 +1,4 @@
-"""A node in a Docker container with a memory limit, under shifting value sizes, snapshots and full syncs."""
+"""A node in a Docker container or a control group, under shifting value sizes, snapshots and full syncs."""
 
 import json
 import os
@@ -8,13 +8,14 @@ import tempfile
 import time
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from ..programs import BenchError, MissingError, Program, ReplyError
 from ..servers import HOST, Connection, Server, Setup, free_port, until
 from ..tables import Row, print_table
+from .cgroups import confined
 from .churn import churn
 from .common import MIB, node, verdict
 
@@ -22,6 +23,8 @@ FILES = Path(__file__).resolve().parents[3] / "deploy/container"
 POLL_SECONDS = 0.2
 # The time that the last snapshot or sync may take beyond --seconds.
 GRACE_SECONDS = 60
+# Returns the fields `Running` and `OOMKilled` of `docker inspect`.
+State = Callable[[], dict[str, int]]
 
 
 def run(*words: object) -> str:
@@ -75,14 +78,12 @@ def snapshots_and_syncs(primary: Server, replica: Connection, done: Counter[str]
         yield
 
 
-def container(build: Program, options: Namespace) -> list[Row]:
-    """whether a container survives shifting value sizes, BGSAVE and full syncs"""
+@contextmanager
+def in_docker(build: Program, options: Namespace) -> Iterator[tuple[Server, State]]:
     if not shutil.which("docker") or subprocess.run(["docker", "info"], capture_output=True, check=False).returncode:
         raise MissingError("no Docker engine answers `docker info`")
     port = free_port()
-    done: Counter[str] = Counter()
-    peak, info, problem = 0, {}, ""
-    with started(build, port, options) as name, node(build, 1) as replica:
+    with started(build, port, options) as name:
 
         def answers() -> bool:
             with closing(Connection(port)) as link:
@@ -95,11 +96,26 @@ def container(build: Program, options: Namespace) -> list[Row]:
             until("the container answers", answers)
         if not state()["Running"]:
             raise BenchError(f"the container has ended. Its log:\n{run('docker', 'logs', name)}")
-        server = Server(Setup(build), state()["Pid"], port)
+        yield Server(Setup(build), state()["Pid"], port), state
+
+
+@contextmanager
+def in_control_group(build: Program, options: Namespace) -> Iterator[tuple[Server, State]]:
+    policy = "--maxmemory", options.maxmemory, "--maxmemory-policy", options.policy
+    with confined(build, options.limit, options.shards, *policy) as cache:
+        yield cache.server, lambda: {"Running": cache.is_running(), "OOMKilled": cache.kills()}
+
+
+def container(build: Program, options: Namespace) -> list[Row]:
+    """whether a container survives shifting value sizes, BGSAVE and full syncs"""
+    done: Counter[str] = Counter()
+    peak, info, problem = 0, {}, ""
+    engine = in_control_group if options.cgroup else in_docker
+    with engine(build, options) as (server, state), node(build, 1) as replica:
         work = snapshots_and_syncs(server, replica.connection, done)
         end, next_poll = time.monotonic() + options.seconds, 0.0
         try:
-            with closing(server.connection), closing(churn(server.connection, port, options.readers)) as load:
+            with closing(server.connection), closing(churn(server.connection, server.port, options.readers)) as load:
                 for _ in load:
                     if (now := time.monotonic()) < next_poll:
                         continue
@@ -120,6 +136,8 @@ def container(build: Program, options: Namespace) -> list[Row]:
         "snapshots": str(done["snapshots"]),
         "full syncs": f"{done['full syncs']} of {info.get('sync_full', 0)} begun",
         "VmHWM, MiB": f"{peak / MIB:.0f}",
+        "last VmRSS, MiB": f"{int(info.get('used_memory_rss', 0)) / MIB:.0f}",
+        "closed clients": info.get("evicted_clients", ""),
         "killed": "for lack of memory" if final["OOMKilled"] else "no" if final["Running"] else "has ended",
         "goal": verdict(bool(final["Running"] and done["full syncs"] and not problem)),
     }
