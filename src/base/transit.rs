@@ -13,10 +13,10 @@ use super::memory::{self, good_size};
 use super::resident::Meter;
 use super::{cgroup, swarm};
 
-/// The fraction of the limit by which small requests and the oldest waiter may exceed the headroom.
+/// The fraction of the limit by which small requests may exceed the headroom. The oldest waiter may take more.
 const OVERDRAFT_DIVISOR: usize = 32;
 /// Credit is small if the room that is left would hold it this many times.
-const SMALL_SHARE_DIVISOR: usize = 16;
+const SMALL_SHARE_DIVISOR: usize = 8;
 /// The share of a container that one large allocation may fill.
 const MAX_RESIDENT_PERCENT: usize = 95;
 /// A buffer up to this size is allowed without a reading of the headroom.
@@ -188,12 +188,18 @@ impl Headroom {
         self.shortage(0) > 2 * self.overdraft_bytes
     }
 
+    /// Returns whether a value of `bytes` that has credit stays well short of a fatal shortage.
+    pub(crate) fn admits_value(self, bytes: usize) -> bool {
+        self.shortage(bytes) <= self.overdraft_bytes + self.overdraft_bytes / 2
+    }
+
     pub(crate) fn with_overdraft(self) -> usize {
         self.bytes + self.overdraft_bytes
     }
 
+    /// Returns a credit that several requests can get at once, however little room is left.
     pub(crate) fn small_share(self) -> usize {
-        self.bytes / SMALL_SHARE_DIVISOR
+        self.with_overdraft().saturating_sub(self.used_bytes).min(self.bytes) / SMALL_SHARE_DIVISOR / 2
     }
 
     /// Returns whether `bytes` may be reserved now.
@@ -288,7 +294,7 @@ mod tests {
     #[test]
     fn small_requests_get_credit_when_large_ones_have_taken_theirs() {
         let at = |transit: usize| Headroom::of(Margin::of(512 << 20, 0), 384 << 20, transit << 20);
-        assert_eq!([0, 30, 40, 52, 56].map(|transit| at(transit).max_credit(0) >> 10), [20480, 5120, 1024, 256, 0]);
+        assert_eq!([0, 30, 40, 52, 56].map(|transit| at(transit).max_credit(0) >> 10), [20480, 5120, 2048, 512, 0]);
         assert_eq!(at(10).max_credit(20 << 20), at(30).max_credit(0));
     }
 }

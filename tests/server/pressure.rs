@@ -97,15 +97,16 @@ fn blocks_that_do_not_fit_side_by_side_all_run() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = start(&container, 2, "allkeys-lru");
     fill(&mut conn, 88);
-    for (count, bytes) in [(400, 4000), (16, 100_000)] {
+    // The last blocks each take most of the headroom, and arrive over more than a second.
+    for (clients, count, bytes, pause_ms) in [(24, 400, 4000, 2), (24, 16, 100_000, 2), (4, 50, 100_000, 20)] {
         let sets = (0..count).flat_map(|key| encode(&["SET", &key.to_string(), &"v".repeat(bytes)]));
         let block = &[encode(&["MULTI"]), sets.collect(), encode(&["EXEC"])].concat();
         std::thread::scope(|scope| {
-            for mut client in [(); 24].map(|()| server.conn()) {
+            for mut client in (0..clients).map(|_| server.conn()) {
                 scope.spawn(move || {
                     for part in block.chunks(50_000) {
                         client.send_raw(part).unwrap();
-                        std::thread::sleep(Duration::from_millis(2));
+                        std::thread::sleep(Duration::from_millis(pause_ms));
                     }
                     (0..=count).for_each(|_| assert!(!client.read().unwrap().is_error()));
                     assert_eq!(client.read().unwrap().items(), vec![ok(); count]);
@@ -186,7 +187,8 @@ fn slow_readers_keep_their_connections_and_stalled_ones_make_way() {
         }
         let _stalled = [(); 16].map(|()| ask());
         wait_until("stalled clients are closed", || {
-            assert_eq!(conn.argv(&["SET", "small", &"v".repeat(3000)]), ok());
+            assert_eq!(conn.argv(&["SET", "small", &"v".repeat(100_000)]), ok());
+            ["MULTI", "HGETALL none", "EXEC", "MGET a b c d e f g h i j"].iter().for_each(|line| _ = conn.ok(line));
             info_number(&mut conn, "evicted_clients") > 0
         });
         is_slow.store(false, Ordering::Relaxed);

@@ -4,14 +4,14 @@
 //! A client without credit waits in its shard's queue. The reservation ends when the reply is built, which then counts
 //! as memory in transit until it has left.
 //!
-//! The node has one *pass*, which goes to the client that has waited longest. Its holder gets any credit for one
-//! request. So clients that each hold a part of a request cannot deadlock, and a node without headroom builds one
-//! large reply at a time.
+//! The node has one *pass* for requests and one for replies. Each goes to the client that has waited longest, which then
+//! gets any credit for one request. So clients that each hold a part of a request cannot deadlock, and a node without
+//! headroom builds one large reply at a time.
 //!
 //! Invariants
 //! - A command that waits for credit holds no lock.
-//! - While the headroom is exhausted, the pass moves on only when its holder's reply has left, or the holder has
-//!   stalled. Otherwise it moves on after [`CLOSABLE_AFTER_MS`] at the latest.
+//! - The holder of the pass for replies needs no further input, so the two holders never wait for each other.
+//! - A client that stalls loses its pass.
 //! - A client is in the queue at most once for its input, once for a reply, and once per command on another shard.
 //! - The stream from a primary needs no credit.
 
@@ -24,12 +24,14 @@ use super::intake::request_bytes;
 use super::memory::ClientMemory;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Headroom;
+use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::runtime::{ExecutorId, SocketId};
-use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::credit::ReplyCredit;
 use crate::session::table::ClientTable;
-use crate::shard::limits::{CLOSABLE_AFTER_MS, INPUT_POLL, MIN_CREDIT_BYTES};
-use crate::shard::{Env, Notice, ShardIo, post_notice};
+use crate::shard::limits::{CLOSABLE_AFTER_MS, INPUT_POLL, MAX_VALUE_WAIT_MS, MIN_CREDIT_BYTES, STALLED_MS};
+use crate::shard::orders::Order;
+use crate::shard::{Env, Message, Notice, ShardIo, post_notice};
 
 /// The purpose of credit.
 #[derive(Clone, Copy)]
@@ -64,12 +66,37 @@ struct Waiter {
 
 struct PassHolder {
     socket: SocketId,
+    need: Need,
     /// The request that the pass is for, by [`Need::request_of`].
     request: u64,
     since_ms: u64,
 }
 
-/// The node's pass.
+impl PassHolder {
+    /// Returns whether the client still needs the pass, and need not give way.
+    fn keeps_pass(&self, connection: &mut Connection, headroom: Headroom, io: &mut ShardIo, now_ms: u64) -> bool {
+        let Connection { input, client } = connection;
+        let held_ms = now_ms.abs_diff(self.since_ms);
+        if held_ms >= CLOSABLE_AFTER_MS && is_stalled(io, client, now_ms) {
+            return false;
+        }
+        let is_unfinished = is_unanswered(input, client, self.request);
+        if let Need::Input(_) = self.need {
+            // A lone value has all its memory from the first byte on.
+            let value_bytes = input.parser.large().map_or(0, |value| value.reserved_bytes());
+            let is_lone_value = value_bytes > 0 && request_bytes(input, client) - value_bytes < FIRST_RECEIVE_BYTES;
+            let may_give_way = is_lone_value || held_ms >= MAX_VALUE_WAIT_MS;
+            return is_unfinished && !(may_give_way && headroom.shortage(value_bytes) == 0);
+        }
+        if is_unfinished && !client.paused_by.has(PauseReason::PAUSE) {
+            return held_ms < CLOSABLE_AFTER_MS || headroom.is_exhausted();
+        }
+        // The next reply may be as large as this one, in a buffer of twice that size. Shared values take no room.
+        let reply_bytes = client.output_bytes().min(headroom.used_bytes);
+        reply_bytes >= threshold!(MIN_CREDIT_BYTES) && headroom.shortage(2 * reply_bytes) > 0
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Pass {
     is_taken: AtomicBool,
@@ -77,7 +104,20 @@ pub(super) struct Pass {
     claim: AtomicU64,
 }
 
-/// One shard's clients that wait for credit.
+impl Pass {
+    /// Returns the shard of the oldest waiter, and when that began to wait.
+    fn oldest_waiter(&self) -> Option<(ExecutorId, u64)> {
+        let claim = self.claim.load(Relaxed);
+        (claim > 0).then_some((usize::from(!claim as u16), !claim >> u16::BITS))
+    }
+
+    /// Returns whether a client waits for memory to be freed, rather than just for its turn.
+    pub(super) fn is_backed_up(&self, now_ms: u64) -> bool {
+        self.oldest_waiter().is_some_and(|(_, since_ms)| now_ms.abs_diff(since_ms) >= STALLED_MS)
+    }
+}
+
+/// One shard's clients that wait for the credit for a request, or those that wait for that for a reply.
 #[derive(Default)]
 pub(super) struct CreditQueue {
     waiters: VecDeque<Waiter>,
@@ -85,12 +125,12 @@ pub(super) struct CreditQueue {
     /// This shard's claim on the pass, or 0. It is the higher, the longer the first waiter has waited.
     claim: u64,
     /// The headroom that stalled clients must give up, because others have waited for [`CLOSABLE_AFTER_MS`].
-    pub overdue_bytes: usize,
+    overdue_bytes: usize,
 }
 
 impl CreditQueue {
     #[inline]
-    pub(super) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.waiters.is_empty() && self.holder.is_none()
     }
 
@@ -119,43 +159,48 @@ impl CreditQueue {
         true
     }
 
-    /// Returns the pass if its holder no longer needs it, or must give way.
-    fn review_pass(&mut self, env: &Env, headroom: Headroom, clients: &mut ClientTable, io: &mut ShardIo) {
-        let Some(holder) = &self.holder else { return };
+    #[cold]
+    fn serve(&mut self, env: &Env, pass: &Pass, headroom: Headroom, clients: &mut ClientTable, io: &mut ShardIo) {
         let now_ms = env.now.steady_ms;
-        let is_due = now_ms.abs_diff(holder.since_ms) >= CLOSABLE_AFTER_MS;
-        let keeps = clients.get_mut(holder.socket).is_some_and(|connection| {
-            return_spent_credit(connection);
-            let client = &mut connection.client;
-            let is_sending = headroom.is_tight() && client.output_bytes() >= threshold!(MIN_CREDIT_BYTES);
-            let gives_way = is_due && (!headroom.is_exhausted() || is_stalled(io, client, now_ms));
-            (client.credit.grant.is_some() || is_sending) && !gives_way
-        });
-        if !keeps {
-            self.holder = None;
-            env.shared.clients.totals.pass.is_taken.store(false, Release);
+        let is_done = |holder: &mut PassHolder| {
+            !clients
+                .get_mut(holder.socket)
+                .is_some_and(|connection| holder.keeps_pass(connection, headroom, io, now_ms))
+        };
+        if self.holder.take_if(is_done).is_some() {
+            pass.is_taken.store(false, Release);
+            if let Some((shard, _)) =
+                pass.oldest_waiter().filter(|(shard, _)| *shard != env.id && *shard < env.shards())
+            {
+                io.post(shard, Message::order(Order::Wake));
+            }
         }
+        self.take_pass(env, pass, clients);
+        self.resume_waiters(env, headroom, clients, io);
+        self.claim_pass(env, pass);
+        let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
+        self.overdue_bytes = overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half());
     }
 
     /// Renews this shard's claim, and returns whether its first waiter is the node's oldest.
-    fn claim_pass(&mut self, env: &Env) -> bool {
-        let highest = &env.shared.clients.totals.pass.claim;
+    fn claim_pass(&mut self, env: &Env, pass: &Pass) -> bool {
         let claim = self.waiters.front().map_or(0, |first| !(first.since_ms << u16::BITS | env.id as u64));
         if claim != self.claim {
-            _ = highest.compare_exchange(self.claim, 0, Relaxed, Relaxed);
+            _ = pass.claim.compare_exchange(self.claim, 0, Relaxed, Relaxed);
             self.claim = claim;
         }
-        claim > 0 && highest.fetch_max(claim, Relaxed) <= claim
+        claim > 0 && pass.claim.fetch_max(claim, Relaxed) <= claim
     }
 
-    fn take_pass(&mut self, env: &Env, clients: &ClientTable) {
-        if self.claim_pass(env)
+    fn take_pass(&mut self, env: &Env, pass: &Pass, clients: &ClientTable) {
+        if self.claim_pass(env, pass)
             && let Some(first) = self.waiters.front()
-            && !env.shared.clients.totals.pass.is_taken.swap(true, Acquire)
+            && !pass.is_taken.swap(true, Acquire)
         {
             rare_path!("the oldest waiter gets the pass");
             let request = clients.get(first.socket).map_or(0, |client| first.need.request_of(client));
-            self.holder = Some(PassHolder { socket: first.socket, request, since_ms: env.now.steady_ms });
+            self.holder =
+                Some(PassHolder { socket: first.socket, need: first.need, request, since_ms: env.now.steady_ms });
         }
     }
 
@@ -176,7 +221,10 @@ impl CreditQueue {
             if is_granted == Some(false) {
                 return true;
             }
-            if let Need::Remote(shard) = need {
+            // A client that does not read is released when it reads again.
+            if let Need::Remote(shard) = need
+                && !clients.get(socket).is_some_and(|client| client.output.held_back.is_on(shard))
+            {
                 post_notice(io, shard, Notice::ReadsAgain(socket));
             }
             false
@@ -201,12 +249,16 @@ fn resume(env: &Env, clients: &mut ClientTable, client: &mut Client, need: Need)
     }
 }
 
+/// Returns whether a client's request with this number is still being received, waiting or running.
+fn is_unanswered(input: &Input, client: &Client, request: u64) -> bool {
+    client.has_commands_in_flight() || client.begun_requests() < request && request_bytes(input, client) > 0
+}
+
 /// Ends a client's reservation once its request has been answered.
 #[inline]
 pub(super) fn return_spent_credit(Connection { input, client }: &mut Connection) {
     if let Some(grant) = &client.credit.grant
-        && !client.has_commands_in_flight()
-        && (client.begun_requests() >= grant.until_request || request_bytes(input, client) == 0)
+        && !is_unanswered(input, client, grant.until_request)
     {
         client.credit.grant = None;
         if client.credit.reply == ReplyCredit::Granted {
@@ -216,38 +268,47 @@ pub(super) fn return_spent_credit(Connection { input, client }: &mut Connection)
 }
 
 impl ClientMemory {
+    fn queue_for(&mut self, need: Need) -> &mut CreditQueue {
+        match need {
+            Need::Input(_) => &mut self.requests,
+            Need::Command | Need::DeferredRead | Need::Remote(_) => &mut self.replies,
+        }
+    }
+
+    /// Returns whether a client of this shard waits for credit or holds a pass.
+    #[inline]
+    pub(in crate::shard) fn has_credit_work(&self) -> bool {
+        !(self.requests.is_idle() && self.replies.is_idle())
+    }
+
+    /// Returns the headroom that stalled clients must give up for this shard's waiting clients.
+    #[inline]
+    pub(super) fn wanted_bytes(&self) -> usize {
+        self.unread.wanted_bytes.max(self.requests.overdue_bytes).max(self.replies.overdue_bytes)
+    }
+
     /// Gives a client `bytes` of credit if they are free. Returns whether it did.
     pub(super) fn take_credit(&mut self, env: &Env, client: &mut Client, need: Need, bytes: usize) -> bool {
         self.refresh_headroom(env.now.steady_ms);
-        self.credit.grant(self.headroom, client, need, bytes)
+        let headroom = self.headroom;
+        self.queue_for(need).grant(headroom, client, need, bytes)
     }
 
     /// Queues a client for credit. The caller must keep it from doing the work meanwhile.
     pub(in crate::shard) fn await_credit(&mut self, env: &Env, socket: SocketId, need: Need, bytes: usize) {
-        self.credit.waiters.push_back(Waiter { socket, need, bytes, since_ms: env.now.steady_ms });
+        self.queue_for(need).waiters.push_back(Waiter { socket, need, bytes, since_ms: env.now.steady_ms });
     }
 
     /// Passes free credit on to the waiting clients. Runs at the end of each tick.
     #[inline]
     pub(super) fn distribute_credit(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
-        if !self.credit.is_idle() {
-            self.serve_credit_queue(env, clients, io);
+        if self.has_credit_work() {
+            self.refresh_headroom(env.now.steady_ms);
+            let totals = &env.shared.clients.totals;
+            self.requests.serve(env, &totals.request_pass, self.headroom, clients, io);
+            self.replies.serve(env, &totals.reply_pass, self.headroom, clients, io);
+            // No event reports the memory that other shards free.
+            io.wake_within(INPUT_POLL);
         }
-    }
-
-    #[cold]
-    fn serve_credit_queue(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
-        self.refresh_headroom(env.now.steady_ms);
-        let headroom = self.headroom;
-        let queue = &mut self.credit;
-        queue.review_pass(env, headroom, clients, io);
-        queue.take_pass(env, clients);
-        queue.resume_waiters(env, headroom, clients, io);
-        queue.claim_pass(env);
-        let overdue =
-            queue.waiters.iter().take_while(|it| env.now.steady_ms.abs_diff(it.since_ms) >= CLOSABLE_AFTER_MS);
-        queue.overdue_bytes = overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half());
-        // No event reports the memory that other shards free.
-        io.wake_within(INPUT_POLL);
     }
 }

@@ -43,7 +43,7 @@ enum Excess {
 impl Excess {
     #[inline]
     fn find(env: &Env, memory: &ClientMemory) -> Option<Excess> {
-        let bytes = memory.headroom.shortage(memory.unread.wanted_bytes.max(memory.credit.overdue_bytes));
+        let bytes = memory.headroom.shortage(memory.wanted_bytes());
         if bytes > 0 {
             return Some(Excess::Headroom { size: memory.headroom.bytes, bytes, is_fatal: memory.headroom.is_fatal() });
         }

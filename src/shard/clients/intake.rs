@@ -24,7 +24,9 @@ impl ClientMemory {
     /// Returns whether a client's socket may be read, and sets in which steps.
     #[inline]
     pub(super) fn admits_input(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) -> bool {
-        if self.limits_intake && !connection.client.session.modes.from_primary {
+        if (self.limits_intake || connection.client.credit.awaits_input)
+            && !connection.client.session.modes.from_primary
+        {
             return self.admits_limited_input(env, io, connection);
         }
         set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::All);
@@ -51,7 +53,7 @@ impl ClientMemory {
             return false;
         }
         let allowed_bytes = client.credit.grant.as_ref().map_or(0, |grant| grant.input_bytes);
-        if held_bytes + value_bytes < allowed_bytes && !self.credit.has_used_pass(client) {
+        if held_bytes + value_bytes < allowed_bytes && !self.requests.has_used_pass(client) {
             return true;
         }
         if client.credit.awaits_input {
@@ -87,10 +89,7 @@ impl ClientMemory {
         }
         let has_credit = self.headroom.used_bytes + bytes <= self.headroom.half()
             || self.has_input_credit(env, client, request_bytes(input, client), bytes);
-        if has_credit
-            && self.headroom.used_bytes + bytes <= self.headroom.with_overdraft()
-            && transit::may_allocate(bytes)
-        {
+        if has_credit && self.headroom.admits_value(bytes) && transit::may_allocate(bytes) {
             if let Some(value) = input.parser.large() {
                 // The headroom has no room for the copies of a buffer that grows.
                 value.set_trusted(bytes > self.headroom.half() / 2);

@@ -34,6 +34,14 @@ impl LargeReplies {
         !self.0.is_empty()
     }
 
+    /// Halves the sizes, and forgets those that are no longer large.
+    pub(super) fn decay(&mut self) {
+        self.0.retain_mut(|(_, bytes)| {
+            *bytes /= 2;
+            *bytes > threshold!(MIN_CREDIT_BYTES)
+        });
+    }
+
     fn bytes_of(&self, id: CommandId) -> usize {
         self.0.iter().find(|(known, _)| *known == id).map_or(0, |(_, bytes)| *bytes)
     }
@@ -87,25 +95,42 @@ impl ClientMemory {
         self.needs_credit(bytes, shards).then_some(bytes)
     }
 
-    /// Returns the most that a read copies into its reply. For a read of whole collections, this is a guess.
-    fn worst_case_bytes(&self, env: &Env, dispatch: &Dispatch, id: CommandId, arguments: usize) -> usize {
-        let values = match dispatch.split(id) {
-            _ if !env.commands.get(id).flags.has(Flags::READONLY) => return 0,
-            Some(split) if split.combine != Combine::Values => return 0,
-            Some(_) if env.config.value_compression != ValueCompression::Lz4 => {
-                return (arguments - 1) * ATTACH_MIN_BYTES;
+    /// Returns the most that commands with these numbers of arguments copy into their replies. For all their reads of
+    /// whole collections together, it includes one guess.
+    fn worst_case_bytes(
+        &self,
+        env: &Env,
+        dispatch: &Dispatch,
+        commands: impl Iterator<Item = (CommandId, usize)>,
+    ) -> usize {
+        let mut bounded_bytes = 0;
+        let mut guess = 0;
+        for (id, arguments) in commands.filter(|(id, _)| env.commands.get(*id).flags.has(Flags::READONLY)) {
+            match dispatch.split(id) {
+                Some(split) if split.combine != Combine::Values => {}
+                Some(_) => bounded_bytes += (arguments - 1) * ATTACH_MIN_BYTES,
+                None if dispatch.cost(id).is_bounded() => {
+                    bounded_bytes += arguments.saturating_sub(2).max(1) * ATTACH_MIN_BYTES
+                }
+                None => guess = guess.max(SMALL_BYTES.min(self.headroom.small_share())),
             }
-            _ if dispatch.cost(id).is_bounded() => (arguments - 1) * ATTACH_MIN_BYTES,
-            _ => SMALL_BYTES.min(self.headroom.small_share()),
-        };
-        values.max(self.large_replies.bytes_of(id))
+            // Plain strings are copied only up to that size.
+            if dispatch.split(id).is_none() || env.config.value_compression == ValueCompression::Lz4 {
+                guess = guess.max(self.large_replies.bytes_of(id));
+            }
+        }
+        bounded_bytes + guess
     }
 
     /// Returns whether a client's next deferred read may run. If not, the read waits for credit.
     pub(in crate::shard) fn admits_deferred_read(&mut self, env: &Env, client: &mut Client, id: CommandId) -> bool {
         let bytes = self.large_replies.bytes_of(id);
-        let has_credit = std::mem::take(&mut client.credit.reply) == ReplyCredit::Granted
-            || !self.needs_credit(bytes, env.shared.active_shards())
+        if std::mem::take(&mut client.credit.reply) == ReplyCredit::Granted {
+            return true;
+        }
+        // All earlier replies of the client are built.
+        client.credit.grant = None;
+        let has_credit = !self.needs_credit(bytes, env.shared.active_shards())
             || self.take_credit(env, client, Need::DeferredRead, bytes);
         if !has_credit {
             client.credit.reply = ReplyCredit::Awaited;
@@ -161,14 +186,16 @@ impl Shard {
     fn credit_for_reply(&self, client: &Client, request: &Request<'_>) -> Option<usize> {
         let Request { id, command, args, .. } = *request;
         let Shard { env, dispatch, client_memory: memory, .. } = self;
-        let worst_case = |id, args: &Args<'_>| memory.worst_case_bytes(env, dispatch, id, args.len());
+        let worst_case = || memory.worst_case_bytes(env, dispatch, std::iter::once((id, args.len())));
         let bytes = match (&client.block.queued, command.handler) {
             _ if client.session.modes.from_primary => return None,
             (Some(multi), Handler::Server(Server::Exec)) => {
-                multi.batch.requests.iter().map(|queued| worst_case(queued.command, &multi.batch.args(queued))).sum()
+                let commands =
+                    multi.batch.requests.iter().map(|queued| (queued.command, multi.batch.args(queued).len()));
+                memory.worst_case_bytes(env, dispatch, commands)
             }
-            (None, Handler::Server(Server::Keys)) => worst_case(id, args),
-            (None, Handler::Data(_)) if matches!(dispatch.route(id), Route::Many) => worst_case(id, args),
+            (None, Handler::Server(Server::Keys)) => worst_case(),
+            (None, Handler::Data(_)) if matches!(dispatch.route(id), Route::Many) => worst_case(),
             (None, _) if self.gates.large_replies => {
                 return memory.credit_to_run(env, self.data.keyspace(), id, client.session.database, args);
             }

@@ -34,7 +34,8 @@ pub(crate) struct ClientTotals {
     pub(super) is_evicting: AtomicBool,
     /// The size of the largest value that waits for headroom on that shard.
     pub wanted_bytes: AtomicUsize,
-    pub(super) pass: Pass,
+    pub(super) request_pass: Pass,
+    pub(super) reply_pass: Pass,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +82,8 @@ pub(in crate::shard) struct ClientMemory {
     pub(super) unread: UnreadSockets,
     /// Whether requests need credit, because the headroom has recently been tight.
     pub(super) limits_intake: bool,
-    pub(super) credit: CreditQueue,
+    pub(super) requests: CreditQueue,
+    pub(super) replies: CreditQueue,
     pub(in crate::shard) large_replies: LargeReplies,
     pub(in crate::shard) tick: TickLimit,
 }
@@ -141,12 +143,12 @@ impl ClientMemory {
     }
 
     /// The periodic work: reads the headroom, and lets clients work without credit once a shortage is over.
-    pub(in crate::shard) fn maintain(&mut self, gates: &mut Gates) {
+    pub(in crate::shard) fn maintain(&mut self, env: &Env, gates: &mut Gates) {
         self.read_headroom();
-        if !self.is_tight() && self.credit.is_idle() {
-            self.limits_intake = false;
-            self.large_replies = LargeReplies::default();
-            gates.large_replies = false;
+        self.limits_intake &= self.is_tight();
+        if !self.headroom.is_exhausted() && !env.shared.clients.totals.reply_pass.is_backed_up(env.now.steady_ms) {
+            self.large_replies.decay();
+            gates.large_replies = self.large_replies.any();
         }
     }
 

@@ -84,6 +84,7 @@ impl Shard {
             && self.batches.is_idle()
             && self.sequenced.is_idle()
             && self.scripts.is_idle()
+            && !self.client_memory.has_credit_work()
     }
 
     /// Replaces the list of live shards. `rule` gets each shard, and whether it is live so far.
