@@ -10,8 +10,6 @@ const MARGIN_DIVISOR: usize = 8;
 const MIN_HEADROOM_DIVISOR: usize = 16;
 /// The program and its stacks.
 pub(super) const FIXED_BYTES: usize = 24 << 20;
-/// A serving shard's ring, receive buffers and partly filled pages.
-const SHARD_BYTES: usize = 2 << 20;
 /// The memory above `maxmemory` that allows one shard. Most of it is left for everything else.
 pub const SPARE_BYTES_PER_SHARD: usize = 16 << 20;
 /// Any limit allows this many shards.
@@ -68,17 +66,21 @@ impl Margin {
         Margin { limit, kernel_bytes: connections * SOCKET_BYTES + buffers, measured_kernel_bytes: 0 }
     }
 
+    /// Returns the memory for the data and for everything in transit.
+    fn usable_bytes(self, kernel_bytes: usize) -> usize {
+        self.max_data_bytes().saturating_sub(FIXED_BYTES + kernel_bytes)
+    }
+
     /// Returns the memory for everything in transit beside `data_bytes`.
     pub(crate) fn headroom_bytes(self, data_bytes: usize) -> usize {
-        let free = self.max_data_bytes().saturating_sub(FIXED_BYTES + self.kernel_bytes + data_bytes);
-        free.max(self.limit / MIN_HEADROOM_DIVISOR)
+        self.usable_bytes(self.kernel_bytes).saturating_sub(data_bytes).max(self.limit / MIN_HEADROOM_DIVISOR)
     }
 
     /// Returns the limit for both eviction and OOM: `maxmemory`, less the kernel's measured part as far as that has no
     /// other room.
-    pub(crate) fn effective_maxmemory(self, maxmemory: usize, shards: usize) -> usize {
+    pub(crate) fn effective_maxmemory(self, maxmemory: usize) -> usize {
         let least = maxmemory.saturating_sub(self.measured_kernel_bytes).max(maxmemory / 2);
-        self.max_data_bytes().saturating_sub(self.measured_kernel_bytes + shards * SHARD_BYTES).clamp(least, maxmemory)
+        self.usable_bytes(self.measured_kernel_bytes).clamp(least, maxmemory)
     }
 
     /// Returns the most data that the node can hold for a moment.
@@ -110,10 +112,10 @@ mod tests {
     fn only_measured_memory_lowers_the_limit_of_a_small_container() {
         let limit = |mib: usize, kernel_mib: usize| {
             let margin = Margin { measured_kernel_bytes: kernel_mib << 20, ..Margin::of(mib << 20, 10_000) };
-            margin.effective_maxmemory((3 * mib) << 18, 4) >> 20
+            margin.effective_maxmemory((3 * mib) << 18) >> 20
         };
         assert_eq!([256, 512, 2048].map(|mib| limit(mib, 8)), [192, 384, 1536]);
-        assert_eq!([256, 512, 2048].map(|mib| limit(mib, 64)), [152, 376, 1536]);
+        assert_eq!([256, 512, 2048].map(|mib| limit(mib, 64)), [136, 360, 1536]);
         assert_eq!(limit(256, 4000), 96);
     }
 

@@ -245,11 +245,12 @@ pub(crate) fn may_allocate(bytes: usize) -> bool {
     (bytes <= SMALL_BYTES || has_room_for(bytes)) && !swarm::refuses_memory()
 }
 
-/// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
-/// those are refused too if the kernel is about to kill the node.
+/// Returns whether a reply may allocate `bytes`: within the room that credit promises, or else by the measured memory.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
-    may_allocate(bytes)
-        && (bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR || !Headroom::now().is_fatal() || has_room_for(bytes))
+    let is_small = bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR;
+    let has_credit =
+        || if bytes <= SMALL_BYTES { !Headroom::now().is_fatal() } else { Headroom::now().admits_value(bytes) };
+    (is_small || has_credit() || has_room_for(bytes)) && !swarm::refuses_memory()
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.

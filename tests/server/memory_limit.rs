@@ -231,8 +231,7 @@ fn a_burst_waits_in_its_sockets_and_costs_no_connection() {
         clients.iter_mut().for_each(|client| (0..2).for_each(|_| assert_eq!(client.read().unwrap().text(), "OK")));
         assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
         // The kernel's memory for the connections has no other room.
-        clients.extend((0..400).map(|_| server.conn()));
-        container.set_kernel_bytes(12 * MIB);
+        container.set_kernel_bytes(8 * MIB);
         wait_until_data_fits(&mut conn, 40 * MIB);
     }
 }

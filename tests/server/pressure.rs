@@ -29,24 +29,24 @@ fn fill(conn: &mut Conn, mib: u64) {
 #[test]
 fn only_measured_memory_lowers_the_limit_and_then_also_for_refusals() {
     raise_open_files(5000);
-    for container in Container::of_each_version(128 * MIB) {
+    for container in Container::of_each_version(256 * MIB) {
         let (server, mut conn) = start(&container, 2, "volatile-lru");
-        fill(&mut conn, 88);
+        fill(&mut conn, 165);
         let mut pool: Vec<Conn> = (0..2000).map(|_| server.conn()).collect();
         pool.iter_mut().for_each(|client| _ = client.ok("PING"));
         let wait_for_limit = |conn: &mut Conn, kernel_mib: u64, mib: u64| {
             container.set_kernel_bytes(kernel_mib * MIB);
             wait_until("the limit follows", || info_number(conn, "effective_maxmemory") == mib * MIB);
         };
-        wait_for_limit(&mut conn, 13, 95);
-        wait_for_limit(&mut conn, 8, 96);
+        wait_for_limit(&mut conn, 9, 191);
+        wait_for_limit(&mut conn, 8, 192);
         let holders = pool[..5].iter_mut().map(|client| client.cmd("SET lock 1 NX EX 600")).filter(|it| *it == ok());
         assert_eq!((holders.count(), info_number(&mut conn, "evicted_keys")), (1, 0));
-        wait_for_limit(&mut conn, 22, 86);
+        wait_for_limit(&mut conn, 39, 161);
         wait_until("the lock is evicted", || conn.ok("EXISTS lock").int() == 0);
         wait_until("no other lock is granted", || conn.cmd("SET lock 1 NX EX 600").is_error());
         drop(pool);
-        wait_for_limit(&mut conn, 22, 96);
+        wait_for_limit(&mut conn, 39, 192);
         wait_until("writes resume", || conn.cmd("SET new 1") == ok());
     }
 }

@@ -42,8 +42,9 @@ impl LargeReplies {
         });
     }
 
+    /// Returns the size of the buffer that the command's reply may need, as buffers grow by doubling.
     fn bytes_of(&self, id: CommandId) -> usize {
-        self.0.iter().find(|(known, _)| *known == id).map_or(0, |(_, bytes)| *bytes)
+        self.0.iter().find(|(known, _)| *known == id).map_or(0, |(_, bytes)| 2 * bytes)
     }
 }
 

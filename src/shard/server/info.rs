@@ -440,9 +440,7 @@ fn memory_info(env: &Env, UsedMemory { used, data }: UsedMemory, reports: &[Repo
         allocator_resident: rss,
         total_system: sys::total_system_bytes(),
         maxmemory: env.config.maxmemory,
-        effective_maxmemory: Margin::now()
-            .effective_maxmemory(env.config.maxmemory as usize, env.shared.active_shards())
-            as u64,
+        effective_maxmemory: Margin::now().effective_maxmemory(env.config.maxmemory as usize) as u64,
         maxmemory_policy: env.config.maxmemory_policy.name(),
         allocator: "mimalloc",
         cluster_links: status.bus_bytes as u64,

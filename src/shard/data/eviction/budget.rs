@@ -115,7 +115,7 @@ impl Budget {
         let (maxmemory, shards) = (env.config.maxmemory.min(1 << 62) as usize, env.shared.active_shards().max(1));
         memory::set_publishing_step(if maxmemory == 0 { usize::MAX } else { maxmemory / ERROR_DIVISOR / shards });
         let margin = Margin::now();
-        let target = margin.effective_maxmemory(maxmemory, shards);
+        let target = margin.effective_maxmemory(maxmemory);
         *self = Budget {
             target,
             max_provisional: margin.headroom_bytes(target),
