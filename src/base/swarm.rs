@@ -1,7 +1,7 @@
 //! Hooks for the swarm test (`tests/differential/swarm`). Builds without debug assertions contain none of them.
 //!
 //! - [`threshold!`] lets the test lower a constant, so that small data takes the paths of large data.
-//! - [`rare_path!`] marks code that a long run must reach.
+//! - [`rare_path!`] marks code that the test must reach, and counts how often it does.
 //! - `DEBUG SHORT-MEMORY` refuses requests for memory and shrinks the headroom.
 //!
 //! The first two act only if `BASALT_SWARM` is set. It lists the lowered constants, as in `BUNDLE_KEYS=3 SEND_BYTES=90`.
@@ -28,12 +28,17 @@ macro_rules! threshold {
     };
 }
 
-/// Reports to the swarm test that the process has reached this place.
+/// Reports to the swarm test that the process has reached this place, optionally only if a condition holds.
 macro_rules! rare_path {
     ($name:literal) => {
         if cfg!(debug_assertions) {
-            static REPORT: std::sync::Once = std::sync::Once::new();
-            REPORT.call_once(|| $crate::base::swarm::report($name));
+            static VISITS: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
+            $crate::base::swarm::report($name, &VISITS);
+        }
+    };
+    ($name:literal if $condition:expr) => {
+        if cfg!(debug_assertions) && $condition {
+            $crate::base::swarm::rare_path! { $name }
         }
     };
 }
@@ -46,9 +51,11 @@ pub(crate) fn lowered(name: &str, constant: usize) -> usize {
     value.unwrap_or(constant).min(constant)
 }
 
-pub(crate) fn report(path: &str) {
-    if std::env::var_os(VARIABLE).is_some() {
-        tracing::info!("rare path: {path}");
+/// Counts a visit, and logs the count whenever it has doubled.
+pub(crate) fn report(path: &str, visits: &AtomicUsize) {
+    let visits = visits.fetch_add(1, Ordering::Relaxed) + 1;
+    if visits.is_power_of_two() && std::env::var_os(VARIABLE).is_some() {
+        tracing::info!("rare path: {path}; visit {visits}");
     }
 }
 

@@ -126,6 +126,7 @@ impl Keyspace {
 
     /// Gives a window its values, unless its snapshot has ended. After an error, the snapshot cannot be completed.
     pub(crate) fn return_cold_window(&mut self, window: ColdWindow, values: Values) -> Result<(), Unreadable> {
+        rare_path!("cold values arrive for an earlier snapshot" if self.snapshot.is_some() && window.epoch != self.epoch);
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| window.epoch == self.epoch) else { return Ok(()) };
         values.iter().try_for_each(|(_, value)| value.map(drop))?;
         let cold = &mut snapshot.cold;

@@ -269,6 +269,7 @@ impl Snapshot {
         if let (Some(own), Some(other)) = (&mut self.digester, branch.digester) {
             own.join(other);
         }
+        rare_path!("a lent table returns with records" if branch.stats.keys > 0);
         self.closed.extend(branch.closed);
         branch.open.into_iter().for_each(|chunk| self.store_open_chunk(chunk));
         self.large.extend(branch.large);

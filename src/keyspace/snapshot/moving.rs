@@ -2,6 +2,7 @@
 //! walk returns to them. The move itself writes nothing.
 
 use super::{EPOCH_STEP, SnapshotProgress, Stage, ValueWriter, Walk};
+use crate::base::swarm::rare_path;
 use crate::keyspace::Keyspace;
 use crate::keyspace::segment::Segment;
 
@@ -17,6 +18,9 @@ impl SnapshotProgress {
 
     /// Makes a segment of any stage open, so that its marks alone show which entries are written. None may be lent.
     pub(in crate::keyspace) fn reopen(self, segment: &mut Segment) {
+        rare_path!("a moved key joins a written segment" if self.stage_of(segment) == Stage::Written && segment.len() > 0);
+        rare_path!("a moved key meets stale marks"
+            if self.stage_of(segment) == Stage::Untouched && segment.iter().any(|entry| entry.is_marked()));
         match self.stage_of(segment) {
             Stage::Untouched => _ = segment.clear_marks(),
             Stage::Open => {}
@@ -38,9 +42,14 @@ impl Keyspace {
     /// Makes the walk return to position `at` of a database, which is about to get keys from a table with the cut `from`.
     pub(in crate::keyspace) fn resume_snapshot(&mut self, db: usize, from: SnapshotProgress, at: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
+        rare_path!("a finished walk resumes" if snapshot.walk == Walk::Done);
+        rare_path!("a walk returns to an earlier database" if snapshot.walk == Walk::More && db < snapshot.walk_db);
+        rare_path!("unwritten keys of a swapped database move" if from.db as usize != db);
         (snapshot.walk, snapshot.walk_db) = (Walk::More, snapshot.walk_db.min(db));
         let table = &mut self.tables[db];
         debug_assert!(table.cut.is_none_or(|cut| cut.db == from.db), "all shards swap databases together");
+        rare_path!("a walk returns to an earlier position" if table.cut.is_some_and(|cut| at < cut.at));
+        rare_path!("unwritten keys join a written table" if table.cut.is_none() && table.len() > 0);
         if table.cut.is_none() {
             // All its keys are written, or newer than the cut.
             table.set_versions(self.epoch);

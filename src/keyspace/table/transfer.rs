@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use super::{EntryPlace, Table, position_bounds};
+use crate::base::swarm::rare_path;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::field_expiry::Deadline;
 use crate::keyspace::hash::{Hasher, KeyHash, first_position};
@@ -125,6 +126,8 @@ impl Table {
     ) {
         for (start, segment) in segments {
             let stage = cut.map_or(Stage::Written, |cut| cut.stage_of(&segment));
+            rare_path!("a partly written segment moves" if stage == Stage::Open);
+            rare_path!("a written segment joins an unwritten table" if stage == Stage::Written && self.cut.is_some());
             match self.make_empty_segment(hasher, start, start | segment.varying_bits_mask()) {
                 Some(number) => drop(self.replace_segment(number, segment, stage)),
                 None => entries.extend(segment.into_entries().map(|mut entry| {

@@ -131,8 +131,11 @@ impl Keyspace {
         for (&Move { db, hash, is_promotion }, (stub, value)) in moves.iter().zip(values.iter()) {
             let (table, tiering) = (&mut self.tables[db], &mut self.tiering);
             let found = self.slots.contains(hash.slot).then(|| table.find_hash(&self.hasher, hash));
+            rare_path!("a fetched value's slot has left" if found.is_none());
             let Some(place) = found.flatten() else { continue };
             let entry = table.entry_mut(place);
+            rare_path!("a promotion meets a newer cold value" if is_promotion && entry.stub().is_some_and(|it| it != stub));
+            rare_path!("reclaiming meets a newer value" if !is_promotion && entry.stub() != Some(stub));
             match value {
                 _ if entry.stub() != Some(stub) => {}
                 // This makes another pass due.

@@ -206,6 +206,8 @@ impl Shard {
     pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
         rare_path!("slots change their shard");
         let SlotData { keys, queues, versions, readers } = slot_data;
+        rare_path!("a key moves with its blocked clients" if !queues.is_empty());
+        rare_path!("a key moves with its tracking readers" if !readers.is_empty());
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
         self.tracking.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
