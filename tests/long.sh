@@ -4,6 +4,7 @@
 # Usage: tests/long.sh [CHECK...]    Without arguments, all checks run. With --list, it prints their names.
 #
 #   swarm       The swarm test on new seeds: a test build, which must reach every rare path, the SSD tier, and the release build.
+#   seeds       The suites that start a server, on a new seed.
 #   simulators  The simulators and fuzzers, with many more histories than by default.
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
@@ -16,12 +17,13 @@
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
 #   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
 #
+# Each step that starts servers gets a new seed, and prints it. BASALT_TEST_SEED repeats one.
 # A variable that sets a count below, such as BASALT_SIM_HISTORIES, can be overridden from the environment.
 # The exit status is 0 if no step failed, 1 if one did, and 2 for an unknown check.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(swarm simulators properties sizes concurrency group transfers clients epoll kernels asan miri)
+all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients epoll kernels asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -33,6 +35,10 @@ failures=0
 step() {
     local name=$1 result=passed started=$SECONDS line
     shift
+    # The unit tests would take a seed as a request for a single history.
+    if [[ " $* " == *" --test "* ]]; then
+        set -- env "BASALT_TEST_SEED=${BASALT_TEST_SEED:-$SRANDOM}" "$@"
+    fi
     echo "==== $name: $*"
     if ! "$@" 2>&1 | tee "$log"; then
         result=FAILED
@@ -60,7 +66,7 @@ swarm_step() {
 
 check_swarm() {
     swarm_step "swarm: test build" 4800
-    swarm_step "swarm: SSD tier" 7200 BASALT_SWARM_TIER=1
+    swarm_step "swarm: SSD tier" 7200 BASALT_SWARM_TIER=1 BASALT_SWARM_PARTS=mixed
     step "swarm: build" cargo build --release
     swarm_step "swarm: release build" 1200 "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/release/basalt")"
 }
@@ -132,14 +138,23 @@ check_clients() {
     done
 }
 
-check_epoll() {
+# Usage: suite_steps NAME [VARIABLE=VALUE...]
+suite_steps() {
     local file suite
     for file in tests/*/main.rs; do
         suite=$(basename "$(dirname "$file")")
         [[ $suite != docs && $suite != concurrency ]] || continue
         # One test at a time, because some depend on timing or use up descriptors.
-        step "epoll: $suite" env BASALT_TEST_IO_DRIVER=epoll RUST_TEST_THREADS=1 cargo test --test "$suite"
+        step "$1: $suite" env "${@:2}" BASALT_SWARM_SECONDS=120 RUST_TEST_THREADS=1 cargo test --test "$suite"
     done
+}
+
+check_seeds() {
+    suite_steps seeds
+}
+
+check_epoll() {
+    suite_steps epoll BASALT_TEST_IO_DRIVER=epoll
 }
 
 check_kernels() {
@@ -171,7 +186,7 @@ check_asan() {
     server=BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")
     step "asan: suites" env "$server" cargo test --no-fail-fast --test differential --test atomicity -- --skip swarm
     # A node exits without freeing its data.
-    swarm_step "asan: swarm" 600 "$server" ASAN_OPTIONS=detect_leaks=0
+    swarm_step "asan: swarm" 600 "$server" BASALT_SWARM_PARTS=mixed ASAN_OPTIONS=detect_leaks=0
 }
 
 check_miri() {

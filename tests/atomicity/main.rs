@@ -1,6 +1,6 @@
 //! Checks that concurrent commands over keys on several shards appear to run one after another.
 //!
-//! `BASALT_ATOMICITY_SECONDS` (default 3) sets how long each test generates and checks random histories.
+//! Each test checks a fixed number of random histories. `BASALT_ATOMICITY_SECONDS` makes it continue for that long.
 //! `BASALT_TEST_SEED` repeats the same requests.
 
 #[path = "../common/mod.rs"]
@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use support::Group;
 
 const CLIENTS: usize = 50;
+const WINDOWS: usize = 10 * workload::LOCKING_PERCENT.len();
 
 /// Whether slots move between shards during the test.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,8 +36,7 @@ enum Slots {
 }
 
 fn seconds() -> Duration {
-    let text = std::env::var("BASALT_ATOMICITY_SECONDS").unwrap_or_else(|_| "3".to_owned());
-    Duration::from_secs(text.parse().expect("BASALT_ATOMICITY_SECONDS must be a number"))
+    Duration::from_secs(common::amount("BASALT_ATOMICITY_SECONDS", 0) as u64)
 }
 
 /// Moves slots and connections between shards repeatedly until `over` is set. Returns the number of slot moves.
@@ -98,7 +98,7 @@ fn check_histories(server: &Server, slots: Slots) {
         let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(server, seed, &over)));
         let mut driver = Driver::new(server, seed, CLIENTS);
         let end = Instant::now() + seconds();
-        while Instant::now() < end || driver.tally.windows < workload::LOCKING_PERCENT.len() {
+        while Instant::now() < end || driver.tally.windows < WINDOWS {
             driver.window();
         }
         drop(ends);

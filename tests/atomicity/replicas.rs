@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 const TAGS: [&str; 8] = ["b", "a", "c", "d", "a", "d", "b", "c"];
 const MAX_PIPELINE: usize = 64;
 const READERS_PER_WRITER: usize = 2;
-/// The writes that the readers see at least, however slow the machine is.
-const MIN_WRITES: usize = 500;
+/// The writes that the readers must see.
+const MIN_WRITES: usize = 20_000;
 /// The writes by which a writer may lead its readers. A replica that falls far behind would need a full sync.
 const MAX_LEAD: usize = 50_000;
 

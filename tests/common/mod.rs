@@ -15,6 +15,7 @@
 
 pub(crate) mod bloom;
 pub(crate) mod conn;
+pub(crate) mod container;
 pub(crate) mod contents;
 pub(crate) mod deployment;
 pub(crate) mod faketime;
@@ -77,6 +78,12 @@ pub(crate) fn sized<T>(quick: T, full: T) -> T {
     if std::env::var_os("BASALT_FULL_SIZE").is_some() { full } else { quick }
 }
 
+/// Returns the amount of work that a variable asks for.
+pub(crate) fn amount(variable: &str, default: usize) -> usize {
+    std::env::var(variable)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
+}
+
 /// A small seeded generator (SplitMix64), so that a failing run can be repeated from its printed seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
@@ -84,6 +91,11 @@ pub(crate) struct Rng(u64);
 impl Rng {
     pub(crate) fn new(seed: u64) -> Rng {
         Rng(seed)
+    }
+
+    /// Returns a generator for one named choice, which does not shift when other choices are added.
+    pub(crate) fn named(seed: u64, name: &str) -> Rng {
+        Rng(name.bytes().fold(seed, |state, byte| Rng(state).next() ^ u64::from(byte)))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
@@ -116,12 +128,15 @@ impl Rng {
     }
 }
 
-/// Returns the seed for a randomised test: `BASALT_TEST_SEED`, or else the clock. Prints it, so that a failure can be
-/// repeated.
+/// Returns the seed for a randomised test: `BASALT_TEST_SEED`, or else a fixed one. `tests/long.sh` tries new seeds.
 pub(crate) fn seed() -> u64 {
     let seed = match std::env::var("BASALT_TEST_SEED") {
         Ok(text) => text.parse().expect("BASALT_TEST_SEED must be a number"),
-        Err(_) => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64,
+        Err(_) => {
+            // Tests that share a generator would otherwise all try the same cases.
+            let thread = std::thread::current();
+            Rng::named(0, thread.name().unwrap_or_default()).next() >> 32
+        }
     };
     println!("repeat with BASALT_TEST_SEED={seed}");
     seed

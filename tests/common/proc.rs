@@ -13,6 +13,11 @@ pub(crate) fn peak_rss(pid: u32) -> u64 {
     status_field(&format!("/proc/{pid}/status"), "VmHWM:").unwrap_or(0) * 1024
 }
 
+/// Peak resident bytes without the program's own pages, which the kernel would drop before it kills the process.
+pub(crate) fn peak_anonymous_rss(pid: u32) -> u64 {
+    peak_rss(pid).saturating_sub(status_field(&format!("/proc/{pid}/status"), "RssFile:").unwrap_or(0) * 1024)
+}
+
 fn status_field(path: &str, field: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse().ok())

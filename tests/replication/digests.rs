@@ -1,10 +1,10 @@
 //! Runs random commands on a primary with both Redis and Basalt replicas. At every pause all nodes must have the same
 //! keys, values and expiry times.
 //!
-//! `BASALT_REPLICATION_SECONDS` (default 3) sets the duration per seed, and `BASALT_REPLICATION_SEEDS` (default 1) the
+//! `BASALT_REPLICATION_SECONDS` prolongs each seed to that time, and `BASALT_REPLICATION_SEEDS` (default 1) sets the
 //! number of consecutive seeds. `BASALT_TEST_SEED` sets the first.
 
-use crate::common::{Kind, Node, seed};
+use crate::common::{Kind, Node, amount, seed};
 use crate::support::{Load, Mix, wait_link_up, wait_synced};
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,8 @@ use std::time::{Duration, Instant};
 const WRITERS: u64 = 3;
 /// Number of times that a run stops to compare the nodes.
 const PAUSES: u32 = 3;
-
-fn number(variable: &str, default: u64) -> u64 {
-    match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")),
-        Err(_) => default,
-    }
-}
+/// The commands of each writer before a pause.
+const COMMANDS: u64 = 4000;
 
 /// A placeholder `maxmemory` value, replaced by an empty node's usage plus `ROOM_BYTES`.
 const ROOM_ABOVE_EMPTY: &str = "0";
@@ -27,8 +22,8 @@ const ROOM_BYTES: i64 = 10 << 20;
 
 /// One replica joins before the load, the others in the middle of it.
 fn random_commands(primary: Kind, directives: &[(&str, &str)]) {
-    let (first, seeds) = (seed(), number("BASALT_REPLICATION_SEEDS", 1));
-    let time = Duration::from_secs(number("BASALT_REPLICATION_SECONDS", 3));
+    let (first, seeds) = (seed(), amount("BASALT_REPLICATION_SEEDS", 1) as u64);
+    let time = Duration::from_secs(amount("BASALT_REPLICATION_SECONDS", 0) as u64);
     let evicts = directives.contains(&("maxmemory", ROOM_ABOVE_EMPTY));
     let mix = Mix { pause: Duration::ZERO, flush: !evicts, flush_all: !evicts, large: evicts, ..Mix::ALL };
     for seed in (0..seeds).map(|i| first.wrapping_add(i)) {
@@ -54,7 +49,10 @@ fn random_commands(primary: Kind, directives: &[(&str, &str)]) {
                 }
             }
             let is_full = || !evicts || primary.info().number("evicted_keys") > 0;
-            while start.elapsed() < time / PAUSES || !is_full() {
+            while loads.iter().any(|load| load.acknowledged() < COMMANDS)
+                || start.elapsed() < time / PAUSES
+                || !is_full()
+            {
                 loads.iter().for_each(|load| load.wait_for(50));
             }
             acknowledged += loads.into_iter().map(|load| load.stop().acknowledged).sum::<u64>();

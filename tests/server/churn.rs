@@ -4,7 +4,7 @@
 //! Ordinary clients must always be answered. Once all clients are gone, the node must hold no locks and no waiters, and
 //! must have released its descriptors and memory. The worst PING and MSET latencies are printed, but not asserted.
 //!
-//! `BASALT_CHURN_SECONDS` (default 8) sets the duration. `BASALT_TEST_SEED` sets the seed.
+//! `BASALT_CHURN_SECONDS` prolongs the test to that time. `BASALT_TEST_SEED` sets the seed.
 
 use crate::common::{Conn, Rng, Server, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 
 /// Number of keys that all clients share, spread over the shards.
 const KEYS: usize = 64;
+
+/// The test ends after this many connections.
+const CONNECTIONS: u64 = 15_000;
 
 /// Pause between two clients of one kind.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -188,8 +191,9 @@ const KINDS: [Kind; 11] = [
 
 fn run(churn: &Churn, seconds: u64) {
     std::thread::scope(|scope| {
+        let mut clients = Vec::new();
         for (number, kind) in KINDS.iter().enumerate() {
-            scope.spawn(move || {
+            clients.push(scope.spawn(move || {
                 let mut rng = Rng::new(churn.seed + number as u64);
                 while churn.is_running() {
                     kind(churn, &mut rng);
@@ -197,9 +201,13 @@ fn run(churn: &Churn, seconds: u64) {
                     // to `maxclients`.
                     std::thread::sleep(PAUSE);
                 }
-            });
+            }));
         }
         std::thread::sleep(Duration::from_secs(seconds));
+        // A client ends early only if it has failed.
+        while churn.connections.load(Ordering::Relaxed) < CONNECTIONS && !clients.iter().any(|it| it.is_finished()) {
+            std::thread::sleep(PAUSE);
+        }
         churn.over.store(true, Ordering::Relaxed);
     });
 }
@@ -223,7 +231,7 @@ fn info(conn: &mut Conn, field: &str) -> u64 {
 
 #[test]
 fn after_churn_the_node_is_at_rest() {
-    let seconds = std::env::var("BASALT_CHURN_SECONDS").map_or(8, |seconds| seconds.parse().expect("a number"));
+    let seconds = crate::common::amount("BASALT_CHURN_SECONDS", 0) as u64;
     let mut server = Server::basalt(&["--shards", "4"]);
     if !server.is_basalt_or_skip("a shard's locked keys") {
         return;
@@ -239,7 +247,7 @@ fn after_churn_the_node_is_at_rest() {
     };
     run(&churn, seconds);
     println!(
-        "{seconds} s: {} connections; worst PING {} us, worst MSET {} us",
+        "{} connections; worst PING {} us, worst MSET {} us",
         churn.connections.load(Ordering::Relaxed),
         churn.worst_ping_us.load(Ordering::Relaxed),
         churn.worst_mset_us.load(Ordering::Relaxed),

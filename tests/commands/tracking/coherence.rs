@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// A later read repairs a stale value, so only the end of a round can show one.
-const ROUND_TIME: Duration = Duration::from_millis(15);
+const WRITES_PER_ROUND: usize = 60;
+const ROUNDS: usize = 60;
 
 /// A client-side cache that is updated only by what arrives on its connection.
 struct Cache {
@@ -74,10 +75,10 @@ impl Cache {
 #[test]
 fn no_cache_keeps_an_old_value() {
     let seed = seed();
-    let time: u64 = std::env::var("BASALT_TRACKING_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
+    let time = Duration::from_secs(crate::common::amount("BASALT_TRACKING_SECONDS", 0) as u64);
     on_all_servers(|server, shards| {
         let (began, mut rng, mut kept) = (Instant::now(), Rng::new(seed), 0);
-        while began.elapsed().as_secs() < time {
+        for _ in (0..).take_while(|round| *round < ROUNDS || began.elapsed() < time) {
             kept += run_round(server, shards, rng.next());
         }
         println!("{kept} values were in caches");
@@ -122,11 +123,9 @@ fn no_cache_keeps_an_old_value_while_the_table_gives_way() {
 /// Returns the number of values that were compared.
 fn run_round(server: &Server, shards: usize, seed: u64) -> usize {
     let hot = 40;
-    let end = Instant::now() + ROUND_TIME;
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let writers: Vec<_> =
-            (0..3).map(|n| scope.spawn(move || write(server, n, Rng::new(seed ^ n), hot, end))).collect();
+        let writers: Vec<_> = (0..3).map(|n| scope.spawn(move || write(server, n, Rng::new(seed ^ n), hot))).collect();
         let done = &done;
         let readers: Vec<_> =
             (0..4).map(|n| scope.spawn(move || read(server, Rng::new(seed ^ 64 ^ n), hot, done))).collect();
@@ -137,11 +136,9 @@ fn run_round(server: &Server, shards: usize, seed: u64) -> usize {
     })
 }
 
-fn write(server: &Server, writer: u64, mut rng: Rng, hot: usize, end: Instant) {
+fn write(server: &Server, writer: u64, mut rng: Rng, hot: usize) {
     let mut client = Client::resp2(server);
-    let mut serial = 0;
-    while Instant::now() < end {
-        serial += 1;
+    for serial in 1..=WRITES_PER_ROUND {
         let (a, b) = (key(rng.below(hot)), key(rng.below(hot)));
         let line = match rng.below(5) {
             0 => format!("MSET {a} {writer}:{serial} {b} {writer}:{serial}"),

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{SAVES, assert_refused, make_primary, on_primary, prepare, start};
 use crate::common::conn::encode_into;
@@ -137,8 +137,8 @@ fn random_writers_raise_no_false_alarm() {
     make_primary(&group, (seed % 3) as usize);
     let write = |mut conn: Conn, seed: u64| {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
-        let (mut make, start) = (Gen::new(Rng::new(seed), vec![b"no payload".to_vec()], now_ms), Instant::now());
-        while start.elapsed() < Duration::from_secs(sized(2, 15)) {
+        let mut make = Gen::new(Rng::new(seed), vec![b"no payload".to_vec()], now_ms);
+        for _ in 0..sized(100, 1000) {
             let (mut pipeline, family) = (Vec::new(), make.rng.pick(FAMILIES));
             (0..200).for_each(|_| encode_into(&mut pipeline, &random_command(&mut make, family)));
             conn.send_raw(&pipeline).unwrap();
