@@ -23,7 +23,7 @@ const INFO_BYTES: i64 = 64 << 10;
 
 /// Polls until `check` passes, and otherwise fails with its last complaint.
 #[track_caller]
-fn eventually(mut check: impl FnMut() -> Result<(), String>) {
+pub(super) fn eventually(mut check: impl FnMut() -> Result<(), String>) {
     let began = Instant::now();
     while let Err(complaint) = check() {
         assert!(began.elapsed() < PATIENCE, "{complaint}");
@@ -76,7 +76,7 @@ pub(super) fn assert_data_fits(nodes: &Nodes) {
 }
 
 /// Fails if the lag stops shrinking. With sends of a few bytes, a replica can need a minute.
-fn wait_while_replicas_catch_up(nodes: &Nodes) {
+pub(super) fn wait_while_replicas_catch_up(nodes: &Nodes) {
     let mut least = i64::MAX;
     while least > 0 {
         std::thread::sleep(Duration::from_millis(10));

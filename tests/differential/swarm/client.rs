@@ -16,6 +16,9 @@ use crate::runner::show_args;
 
 /// Input of this size fits into any socket's buffer, so it needs no second thread.
 const UNBLOCKED_BYTES: usize = 32 << 10;
+/// Work is counted in commands. A round trip counts as several, and so does a long request.
+const PIPELINE_WORK: usize = 20;
+const BYTES_PER_WORK: usize = 500;
 const SHOWN_COMMANDS: usize = 12;
 const SHOWN_CHARS: usize = 300;
 const OUTAGE_ERRORS: [&str; 6] =
@@ -26,7 +29,7 @@ pub(super) struct Interrupted;
 
 pub(super) struct Client<'a> {
     nodes: &'a Nodes<'a>,
-    conn: Box<dyn DerefMut<Target = Conn>>,
+    conn: Box<dyn DerefMut<Target = Conn> + Send>,
     rng: Rng,
     pub is_resp3: bool,
     is_on_replica: bool,
@@ -43,7 +46,7 @@ impl<'a> Client<'a> {
     pub(super) fn connect_to(nodes: &'a Nodes, replica: bool, rng: &mut Rng) -> Result<Client<'a>, Interrupted> {
         let earlier_outages = nodes.primary_outages.ended();
         let node = &nodes.all[if replica { nodes.replica_index() } else { nodes.primary_index() }];
-        let conn: Box<dyn DerefMut<Target = Conn>> = if nodes.plan.has_tls && rng.chance(4) {
+        let conn: Box<dyn DerefMut<Target = Conn> + Send> = if nodes.plan.has_tls && rng.chance(4) {
             Box::new(nodes.pki.connect(node.port + 1, ALICE))
         } else {
             // A Unix socket has a small buffer, so replies soon wait in the node.
@@ -70,6 +73,20 @@ impl<'a> Client<'a> {
         if reply.is_error() { Err(self.reject(0, &reply, &"no error")) } else { Ok(reply) }
     }
 
+    /// Runs a pipeline whose commands must all succeed, also within a block. Pushes are dropped.
+    pub(super) fn ask_all(&mut self, commands: Vec<Args>) -> Result<Vec<Reply>, Interrupted> {
+        let (count, mut replies) = (commands.len(), Vec::new());
+        self.exchange(commands, count, &mut replies)?;
+        replies.retain(|reply| !is_push(reply));
+        for (index, reply) in replies.iter().enumerate() {
+            let parts = if let Reply::Array(parts) = reply { parts } else { std::slice::from_ref(reply) };
+            if let Some(error) = parts.iter().find(|part| part.is_error()) {
+                return Err(self.reject(index, error, &"no error"));
+            }
+        }
+        Ok(replies)
+    }
+
     /// Sends a pipeline, and appends `count` replies and the pushes among them to `replies`.
     pub(super) fn exchange(
         &mut self,
@@ -79,6 +96,7 @@ impl<'a> Client<'a> {
     ) -> Result<(), Interrupted> {
         let mut bytes = Vec::new();
         commands.iter().for_each(|command| encode_into(&mut bytes, command));
+        self.nodes.work.fetch_add(PIPELINE_WORK + commands.len() + bytes.len() / BYTES_PER_WORK, Ordering::Relaxed);
         self.sent = commands;
         let cuts = if self.rng.chance(3) { size_up_to(&mut self.rng, 16) } else { 0 };
         let mut ends: Vec<usize> = (0..cuts).map(|_| self.rng.below(bytes.len() + 1)).chain([bytes.len()]).collect();
@@ -116,7 +134,6 @@ impl<'a> Client<'a> {
                 replies.push(self.conn.read()?);
             }
         }
-        self.nodes.replies.fetch_add(count, Ordering::Relaxed);
         Ok(())
     }
 
@@ -143,7 +160,9 @@ impl<'a> Client<'a> {
     }
 
     pub(super) fn may_lack_memory(&self) -> bool {
-        self.nodes.plan.eviction.is_some() || self.nodes.is_short_of_memory.load(Ordering::SeqCst)
+        // A look-aside cache always has keys to evict.
+        let plan = self.nodes.plan;
+        plan.eviction.is_some() && plan.budget.is_none() || self.nodes.is_short_of_memory.load(Ordering::SeqCst)
     }
 
     /// Returns whether a reply contains an error that the node's state explains.

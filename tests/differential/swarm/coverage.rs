@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::nodes::Nodes;
 use super::templates::Templates;
-use super::{compared, messages, noise, plan};
+use super::{compared, messages, noise, plan, scenes};
 use crate::common::{Reply, Rng, Server};
 use crate::generator::{Gen, Step, words};
 
@@ -29,16 +29,54 @@ fn arguments_of(name: &str) -> BTreeSet<String> {
     found
 }
 
-pub(super) fn count_rare_paths(nodes: &Nodes, reached: &mut BTreeMap<String, usize>) {
-    let logs: String = nodes.all.iter().map(|node| node.log()).collect();
-    let paths: BTreeSet<&str> = logs.lines().filter_map(|line| Some(line.split_once("rare path: ")?.1)).collect();
-    paths.into_iter().for_each(|path| *reached.entry(path.to_owned()).or_default() += 1);
+pub(super) fn rare_paths() -> Vec<String> {
+    // A condition may follow the name.
+    arguments_of("rare_path").iter().filter_map(|text| text.split('"').next()).map(str::to_owned).collect()
 }
 
-pub(super) fn assert_all_reached(reached: &BTreeMap<String, usize>) {
-    let missed: Vec<String> =
-        arguments_of("rare_path").into_iter().filter(|path| !reached.contains_key(path)).collect();
-    assert!(missed.is_empty(), "no seed has reached {missed:?}");
+/// Returns whether the server has the marks that `src/` has.
+pub(super) fn is_measured() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("BASALT_TEST_SERVER").is_none()
+}
+
+/// The visits to each rare path. A node logs its count when that doubles, so up to half are missing.
+#[derive(Default)]
+pub(super) struct Coverage(BTreeMap<String, usize>);
+
+impl Coverage {
+    pub(super) fn of(nodes: &Nodes) -> Coverage {
+        let mut coverage = Coverage::default();
+        coverage.add(nodes);
+        coverage
+    }
+
+    pub(super) fn add(&mut self, nodes: &Nodes) {
+        let logs: String = nodes.all.iter().map(|node| node.log()).collect();
+        for (path, count) in logs.lines().filter_map(|line| line.split_once("rare path: ")?.1.split_once("; visit ")) {
+            *self.0.entry(path.to_owned()).or_default() += count.parse().unwrap_or(0_usize).div_ceil(2);
+        }
+    }
+
+    fn visits(&self, path: &str) -> usize {
+        self.0.get(path).copied().unwrap_or(0)
+    }
+
+    pub(super) fn rarer_than<T: AsRef<str> + Clone>(&self, visits: usize, paths: &[T]) -> Vec<T> {
+        paths.iter().filter(|path| self.visits(path.as_ref()) < visits).cloned().collect()
+    }
+
+    pub(super) fn print(&self) {
+        println!("least visits per rare path:");
+        rare_paths().iter().for_each(|path| println!("{:>8} {path}", self.visits(path)));
+    }
+}
+
+#[test]
+fn every_required_path_is_marked() {
+    let marked = rare_paths();
+    for path in scenes::ALL.iter().flat_map(|scene| scene.paths) {
+        assert!(marked.iter().any(|it| it == path), "src/ has no rare path {path:?}");
+    }
 }
 
 #[test]

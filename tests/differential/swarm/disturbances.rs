@@ -2,12 +2,16 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::nodes::{DATABASES, Node, Nodes, PATIENCE};
 use super::plan::{SETTINGS, Topology, one_of, size_up_to};
-use super::{ROUND_TIME, checks};
+use super::{Round, checks};
 use crate::common::{Rng, wait_up_to};
+
+/// The disturbances of a round, and the clients' mean work between two of them.
+const STEPS: usize = 9;
+const STEP_WORK: usize = 1500;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Disturbance {
@@ -54,22 +58,23 @@ impl Disturbance {
     ];
 }
 
-/// Disturbs the nodes for the length of a round.
-pub(super) fn run(nodes: &Nodes, rng: &mut Rng) {
-    let began = Instant::now();
-    // A sync or a restart would hide an earlier fault, so those come only in the first half.
-    let (mut left, mut may_reload) = (nodes.plan.disturbances.clone(), true);
-    while began.elapsed() < ROUND_TIME {
-        sleep(Duration::from_millis(rng.pick(&[1, 10, 40, 100])));
-        left.retain(|it| may_reload || !matches!(it, Diverge | FullSync | RestartReplica | RestartPrimary));
+/// Disturbs the nodes for the length of a round. The clients' progress sets the pace.
+pub(super) fn run(round: &Round, rng: &mut Rng) {
+    let nodes = round.nodes;
+    let mut left = nodes.plan.disturbances.clone();
+    let mut due_work = nodes.work.load(SeqCst);
+    for step in 0..STEPS {
+        due_work += rng.below(2 * STEP_WORK);
+        round.wait_for_work(due_work);
+        // A sync or a restart would hide an earlier fault, so those come only at the start.
+        left.retain(|it| step < STEPS / 3 || !matches!(it, Diverge | FullSync | RestartReplica | RestartPrimary));
         if !left.is_empty() {
             let disturbance = rng.pick(&left);
             nodes.note(format!("{disturbance:?}"));
             disturb(nodes, disturbance, rng);
-            may_reload = began.elapsed() < ROUND_TIME / 2;
         }
     }
-    sleep(ROUND_TIME / 6);
+    round.wait_for_work(nodes.work.load(SeqCst) + 2 * STEP_WORK);
 }
 
 /// A node may refuse many of these commands, for example while it loads or saves.
@@ -92,7 +97,9 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
         }
         Reconfigure => {
             let (name, values) = rng.pick(SETTINGS);
-            node.ok(&format!("CONFIG SET {name} {}", one_of(rng, values)));
+            if plan.may_change(name) {
+                node.ok(&format!("CONFIG SET {name} {}", one_of(rng, values)));
+            }
         }
         MoveSlots => _ = node.cmd(&format!("CONFIG SET shards-active {}", 1 + rng.below(plan.shards[index]))),
         MoveInSnapshot => {
@@ -126,7 +133,7 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
             replica.cmd(if matches!(disturbance, FullSync) { "FLUSHALL" } else { one_of(rng, writes) });
             command_when_loaded(replica, &nodes.replica_of_primary());
             if meets_save {
-                sleep(ROUND_TIME / 4);
+                sleep(Duration::from_millis(225));
                 primary.cmd("CONFIG SET rdb-key-save-delay 50");
             }
         }),

@@ -15,9 +15,10 @@
 //!
 //! A client may be closed or refused only while a disturbance explains that. A wrong or missing reply always fails.
 //!
-//! By default, the seeds from 1 on run for a minute. `BASALT_SWARM_SECONDS` runs new seeds for that long, and
-//! `BASALT_TEST_SEED` alone repeats one. A seed fixes all choices but not the timing, so a rare fault may need several
-//! repeats. `BASALT_SWARM_TIER=1` gives every seed an SSD tier.
+//! Those are the *mixed* runs. `look_aside/` checks a cache under pressure, and `scenes/` sets up rare races.
+//!
+//! By default, each of these parts does a fixed amount of work on fixed seeds. A seed fixes all choices but not the
+//! timing, so a rare fault may need several repeats. `tests/README.md` lists the variables.
 
 mod cache;
 mod checks;
@@ -26,58 +27,122 @@ mod compared;
 mod coverage;
 mod disturbances;
 mod ledger;
+mod look_aside;
 mod messages;
 mod nodes;
 mod noise;
 mod plan;
 mod rereading;
+mod scenes;
 mod templates;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::tls::Pki;
-use crate::common::{Rng, seed};
+use crate::common::{Rng, amount, seed, skip_part, wait_up_to};
 use client::Interrupted;
 use compared::References;
+use coverage::Coverage;
 use ledger::Ledger;
-use nodes::Nodes;
+use nodes::{Nodes, PATIENCE};
 use plan::Plan;
 use rereading::Reads;
+use scenes::Scene;
 
-const DEFAULT_SECONDS: u64 = 60;
-/// A run of this length must reach every rare path. The rarest take about 150 seeds on average.
+/// The seeds of the default run.
+const MIXED_SEEDS: &[u64] = &[2, 3, 13, 15, 19, 26, 39];
+const LOOK_ASIDE_SEEDS: &[u64] = &[192, 112, 24];
+/// Among new seeds, one in this many runs a look-aside cache, and another plays a scene.
+const SEEDS_PER_CYCLE: u64 = 8;
+/// A run of this length must reach every rare path.
 const LONG_SECONDS: u64 = 3600;
 const ROUNDS: usize = 2;
-/// The least length of a round. It also lasts until its disturbances have ended.
-const ROUND_TIME: Duration = Duration::from_millis(900);
 
-#[test]
-fn every_reply_is_right() {
-    let seconds = std::env::var("BASALT_SWARM_SECONDS").ok().map(|text| text.parse().expect("a number of seconds"));
-    let (first, seconds) = match seconds {
-        None if std::env::var_os("BASALT_TEST_SEED").is_none() => (1, DEFAULT_SECONDS),
-        _ => (seed(), seconds.unwrap_or(0)),
-    };
-    let (began, pki, mut reached) = (Instant::now(), Pki::new(), BTreeMap::new());
-    for seed in first.. {
-        let (plan, start) = (Plan::new(seed), Instant::now());
-        let nodes = Nodes::new(&plan, &pki);
-        run(&nodes);
-        coverage::count_rare_paths(&nodes, &mut reached);
-        println!("seed {seed}: {} replies in {:.1?}", nodes.replies.load(Ordering::Relaxed), start.elapsed());
-        if began.elapsed().as_secs() >= seconds {
-            println!("{} seeds in {:.0?}; seeds per rare path: {reached:#?}", seed - first + 1, began.elapsed());
-            if seconds >= LONG_SECONDS && !plan::always_has_tier() && nodes.has_hooks.load(Ordering::Relaxed) {
-                coverage::assert_all_reached(&reached);
-            }
-            return;
+#[derive(Clone, Copy)]
+enum Part {
+    Mixed,
+    LookAside,
+    Scene(&'static Scene),
+}
+
+impl Part {
+    fn of_new_seed(seed: u64) -> Part {
+        match seed % SEEDS_PER_CYCLE {
+            0 => Part::LookAside,
+            1 => Part::Scene(&scenes::ALL[(seed / SEEDS_PER_CYCLE) as usize % scenes::ALL.len()]),
+            _ => Part::Mixed,
         }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Part::Mixed => "mixed",
+            Part::LookAside => "look-aside",
+            Part::Scene(scene) => scene.name,
+        }
+    }
+
+    fn default_seeds(self) -> &'static [u64] {
+        match self {
+            Part::Mixed => MIXED_SEEDS,
+            Part::LookAside => LOOK_ASIDE_SEEDS,
+            Part::Scene(_) => &[1],
+        }
+    }
+
+    fn run(self, seed: u64, pki: &Pki, coverage: &mut Coverage) {
+        println!("BASALT_SWARM_PARTS={} BASALT_TEST_SEED={seed}", self.name());
+        let began = Instant::now();
+        let plan = match self {
+            Part::Mixed => Plan::new(seed),
+            Part::LookAside => look_aside::plan(seed),
+            Part::Scene(scene) => (scene.plan)(seed),
+        };
+        let nodes = &Nodes::new(&plan, pki);
+        match self {
+            Part::Mixed => run_mixed(nodes),
+            Part::LookAside => look_aside::run(nodes),
+            Part::Scene(scene) => scene.run(nodes),
+        }
+        coverage.add(nodes);
+        println!("passed in {:.1?}", began.elapsed());
     }
 }
 
-fn run(nodes: &Nodes) {
+#[test]
+fn every_reply_is_right() {
+    let (pki, coverage) = (&Pki::new(), &mut Coverage::default());
+    let names = std::env::var("BASALT_SWARM_PARTS").ok();
+    let is_chosen = |part: &Part| names.as_ref().is_none_or(|names| names.split(',').any(|name| name == part.name()));
+    let parts: Vec<Part> =
+        scenes::ALL.iter().map(Part::Scene).chain([Part::Mixed, Part::LookAside]).filter(is_chosen).collect();
+    assert!(!parts.is_empty(), "BASALT_SWARM_PARTS names no part");
+    let given_seed = std::env::var_os("BASALT_TEST_SEED").map(|_| seed());
+    let seconds = amount("BASALT_SWARM_SECONDS", 0) as u64;
+    if seconds > 0 {
+        let began = Instant::now();
+        let seeds = (seed()..).take_while(|_| began.elapsed().as_secs() < seconds);
+        for (part, seed) in seeds.map(|seed| (Part::of_new_seed(seed), seed)).filter(|(part, _)| is_chosen(part)) {
+            part.run(seed, pki, coverage);
+        }
+    } else {
+        for part in parts {
+            let seeds = given_seed.as_ref().map_or(part.default_seeds(), std::slice::from_ref);
+            seeds.iter().for_each(|seed| part.run(*seed, pki, coverage));
+        }
+    }
+    if !coverage::is_measured() {
+        return skip_part("rare paths are counted only in the test build");
+    }
+    coverage.print();
+    if seconds >= LONG_SECONDS && names.is_none() && !plan::always_has_tier() {
+        let missed = coverage.rarer_than(1, &coverage::rare_paths());
+        assert!(missed.is_empty(), "no seed has reached {missed:?}");
+    }
+}
+
+fn run_mixed(nodes: &Nodes) {
     let plan = nodes.plan;
     let mut rng = Rng::new(!plan.seed);
     nodes.start_all();
@@ -116,8 +181,15 @@ impl Round<'_> {
         self.is_over.load(Ordering::Relaxed)
     }
 
+    /// Waits until the clients' work has reached `total`, or a client has failed.
+    fn wait_for_work(&self, total: usize) {
+        let work = || self.nodes.work.load(Ordering::Relaxed);
+        wait_up_to(2 * PATIENCE, "the clients make progress", || work() >= total || self.is_over());
+    }
+
     /// Runs one connection after another until the round is over.
     fn repeat(&self, seed: u64, mut connection: impl FnMut(&mut Rng) -> Result<(), Interrupted>) {
+        let _end = End(self);
         let mut seeds = Rng::new(seed);
         while !self.is_over() {
             if connection(&mut Rng::new(seeds.next())).is_err() {
@@ -157,6 +229,6 @@ fn run_round(nodes: &Nodes, references: &References, reads: &Reads, ledgers: &mu
         for seed in seeds.take(plan.messengers) {
             scope.spawn(move || round.repeat(seed, |rng| messages::run(round, rng)));
         }
-        disturbances::run(nodes, &mut Rng::new(rng.next()));
+        disturbances::run(round, &mut Rng::new(rng.next()));
     });
 }

@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::plan::{Plan, Topology};
+use super::plan::{Plan, TIER_BYTES, Topology};
 use crate::common::conn::is_gone;
+use crate::common::container::Container;
 use crate::common::node::Info;
 use crate::common::server::TempDir;
 use crate::common::tls::Pki;
-use crate::common::{Conn, Launch, Reply, Server, free_port, wait_up_to};
+use crate::common::{Conn, Launch, Reply, Server, free_port, proc, skip_part, wait_up_to};
 use crate::runner::LONGEST_STRING;
 
 pub(super) const DATABASES: usize = 128;
@@ -23,6 +24,7 @@ pub(super) struct Node {
     pub port: u16,
     pub dir: Arc<TempDir>,
     server: Mutex<Option<Server>>,
+    peak_bytes: AtomicU64,
 }
 
 /// Counts the beginnings and ends of outages.
@@ -50,14 +52,16 @@ pub(super) struct Nodes<'a> {
     pub plan: &'a Plan,
     pub pki: &'a Pki,
     pub all: Vec<Node>,
+    /// The limit that each node sees.
+    pub container: Option<Container>,
     primary: AtomicUsize,
     pub primary_outages: Outages,
     pub replica_outages: Outages,
     pub is_short_of_memory: AtomicBool,
     /// Whether the nodes are a test build.
     pub has_hooks: AtomicBool,
-    /// The number of replies that clients have read.
-    pub replies: AtomicUsize,
+    /// The work that clients have sent, in about the cost of a short command.
+    pub work: AtomicUsize,
     events: Mutex<Vec<String>>,
 }
 
@@ -107,11 +111,18 @@ impl Node {
         self.cmd("CONFIG SET rdb-key-save-delay 0");
     }
 
+    /// Returns the most memory that any process of this node has taken.
+    pub(super) fn peak_bytes(&self) -> u64 {
+        let bytes = self.server().as_ref().map_or(0, |server| proc::peak_anonymous_rss(server.pid()));
+        self.peak_bytes.fetch_max(bytes, SeqCst).max(bytes)
+    }
+
     /// Ends the process with SIGTERM or SIGKILL.
     pub(super) fn stop(&self, is_graceful: bool) {
         if is_graceful {
             self.hurry_snapshots();
         }
+        self.peak_bytes();
         let mut server = self.server().take().expect("a node that was started");
         assert!(server.running(), "the node on port {} has crashed", self.port);
         assert!(!is_graceful || server.stop().success(), "the node on port {} failed to shut down", self.port);
@@ -124,17 +135,27 @@ impl Node {
 
 impl<'a> Nodes<'a> {
     pub(super) fn new(plan: &'a Plan, pki: &'a Pki) -> Nodes<'a> {
-        let node = |_| Node { port: free_port(), dir: Arc::new(TempDir::new()), server: Mutex::default() };
+        let node = |_| Node {
+            port: free_port(),
+            dir: Arc::new(TempDir::new()),
+            server: Mutex::default(),
+            peak_bytes: AtomicU64::new(0),
+        };
+        let container = plan.budget.and_then(|budget| Container::new(budget.container_bytes as u64));
+        if plan.budget.is_some() && container.is_none() {
+            skip_part("unshare cannot create a mount namespace, so no container's limit is checked");
+        }
         Nodes {
             plan,
             pki,
+            container,
             all: plan.shards.iter().map(node).collect(),
             primary: AtomicUsize::new(0),
             primary_outages: Outages::default(),
             replica_outages: Outages::default(),
             is_short_of_memory: AtomicBool::new(false),
             has_hooks: AtomicBool::new(false),
-            replies: AtomicUsize::new(0),
+            work: AtomicUsize::new(0),
             events: Mutex::default(),
         }
     }
@@ -156,21 +177,25 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn with_thresholds(&self, launch: Launch) -> Launch {
-        launch.through(&["env", &format!("BASALT_SWARM={}", self.plan.thresholds)])
+        let variable = format!("BASALT_SWARM={}", self.plan.thresholds);
+        let container = self.container.iter().flat_map(Container::wrapper);
+        launch.through(&container.chain(["env", &variable]).collect::<Vec<_>>())
     }
 
     fn directives(&self, index: usize) -> String {
         let (plan, node) = (self.plan, &self.all[index]);
+        let save_rule = if plan.budget.is_some() { "60 10000" } else { "1 1" };
         let mut lines = vec![
             common_directives(plan),
             format!("port {}\nbind 127.0.0.1\ndir {}", node.port, node.dir.path().display()),
-            format!("shards {}\nsave {}", plan.shards[index], if plan.saves { "1 1" } else { "\"\"" }),
+            format!("shards {}\nsave {}", plan.shards[index], if plan.saves { save_rule } else { "\"\"" }),
             "repl-diskless-sync-delay 0\nshutdown-timeout 1\nclient-output-buffer-limit pubsub 0 0 0".to_owned(),
             plan.settings.join("\n"),
         ];
         lines.extend(plan.fsync.map(|policy| format!("appendonly yes\nappendfsync {policy}")));
         lines.extend(plan.eviction.map(|policy| format!("maxmemory-policy {policy}")));
-        lines.extend(plan.has_tier.then(|| "tier-dir .\ntier-size 16mb\ntier-collections yes".to_owned()));
+        lines.extend(plan.has_tier.then(|| format!("tier-dir .\ntier-size {TIER_BYTES}\ntier-collections yes")));
+        lines.extend(plan.budget.map(|budget| format!("maxmemory {}\nproto-max-bulk-len 512mb", budget.maxmemory)));
         lines.extend(plan.has_tls.then(|| self.pki.directives(node.port + 1)));
         match plan.topology {
             Topology::Replica if index != self.primary_index() => lines.push(self.replica_of_primary()),
@@ -231,6 +256,6 @@ impl Drop for Nodes<'_> {
             eprintln!("--- port {}:\n{}", node.port, lines[lines.len().saturating_sub(SHOWN_LOG_LINES)..].join("\n"));
         }
         let events = self.events.get_mut().unwrap_or_else(PoisonError::into_inner).join(", ");
-        eprintln!("{:?}\nevents: {events}\nrepeat with BASALT_TEST_SEED={}", self.plan, self.plan.seed);
+        eprintln!("{:?}\nevents: {events}", self.plan);
     }
 }

@@ -1,6 +1,7 @@
 //! Everything that a seed chooses before the nodes start.
 
 use super::disturbances::Disturbance;
+use super::look_aside::Budget;
 use crate::common::Rng;
 
 /// The constants that `threshold!` wraps in `src/`, each with its least value.
@@ -126,18 +127,24 @@ const ENCODINGS: &[(&str, &str)] = &[
     ("zset-max-listpack-entries", "0"),
 ];
 
+/// With these directives, the manual asks for more memory. They keep their defaults in a container.
+const COSTLY_SETTINGS: [&str; 3] = ["activedefrag", "repl-backlog-size", "repl-diskless-load"];
+
+pub(super) const TIER_BYTES: i64 = 16 << 20;
+
 const START_SETTINGS: &[(&str, &str)] = &[("io-driver", "epoll"), ("shards-pipeline-order", "no|yes")];
 const POLICIES: &str = "allkeys-lru|allkeys-lfu|allkeys-random|allkeys-adaptive|volatile-lru|volatile-lfu|\
     volatile-random|volatile-adaptive|volatile-ttl|noeviction";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Topology {
+    #[default]
     Single,
     Replica,
     Group,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Plan {
     pub seed: u64,
     pub topology: Topology,
@@ -152,6 +159,8 @@ pub(super) struct Plan {
     pub fsync: Option<&'static str>,
     /// The `maxmemory-policy`, if the cache is full.
     pub eviction: Option<&'static str>,
+    /// The memory of a look-aside cache.
+    pub budget: Option<Budget>,
     /// Whether some rounds lack memory for replies and requests.
     pub has_shortages: bool,
     pub settings: Vec<String>,
@@ -173,12 +182,10 @@ impl Plan {
         let (single, replica) = ((Topology::Single, 1), (Topology::Replica, 2));
         let (topology, nodes) = rng.pick(&[single, single, replica, replica, replica, (Topology::Group, 3)]);
         let eviction = rng.chance(3).then(|| one_of(rng, POLICIES));
-        let thresholds = if rng.chance(5) { Vec::new() } else { half_of(rng, THRESHOLDS) };
-        let thresholds = thresholds.iter().map(|(name, least)| format!("{name}={} ", least * size_up_to(rng, 16)));
         let mut plan = Plan {
             seed,
             topology,
-            thresholds: thresholds.collect(),
+            thresholds: if rng.chance(5) { String::new() } else { lowered(seed, THRESHOLDS, 2) },
             shards: (0..nodes)
                 .map(|_| if rng.chance(10) { rng.pick(&[7, 16, 63]) } else { rng.pick(&[1, 1, 2, 3, 4]) })
                 .collect(),
@@ -188,9 +195,10 @@ impl Plan {
             saves: rng.chance(3),
             fsync: rng.chance(2).then(|| one_of(rng, "always|everysec|no")),
             eviction,
+            budget: None,
             has_shortages: rng.chance(2),
-            settings: directives(rng, &[SETTINGS, START_SETTINGS].concat()),
-            encodings: directives(rng, ENCODINGS),
+            settings: directives(seed, &[SETTINGS, START_SETTINGS].concat()),
+            encodings: directives(seed, ENCODINGS),
             disturbances: half_of(rng, Disturbance::ALL),
             max_value_bytes: rng.pick(&[200, 3000, 40_000, 40_000, 300_000, 1_000_000]),
             compared: if eviction.is_some() { rng.below(2) } else { 2 + rng.below(3) },
@@ -226,15 +234,22 @@ impl Plan {
             plan.has_tier = true;
             plan.disturbances.push(Disturbance::TierFaults);
             let (always, others) = TIER_THRESHOLDS.split_at(2);
-            for (name, least) in [always, &half_of(rng, others)].concat() {
-                plan.thresholds += &format!("{name}={} ", least * size_up_to(rng, 16));
-            }
+            plan.thresholds += &(lowered(seed, always, 1) + &lowered(seed, others, 2));
             if rng.chance(2) {
                 // Most hashes and documents are short.
                 plan.thresholds.insert_str(0, "MIN_COLD_BYTES=45 ");
             }
         }
         plan
+    }
+
+    /// Returns a plan with default settings, and without clients or disturbances.
+    pub(super) fn plain(seed: u64, shards: &[usize]) -> Plan {
+        Plan { seed, shards: shards.to_vec(), balance: "no", ..Plan::default() }
+    }
+
+    pub(super) fn may_change(&self, directive: &str) -> bool {
+        self.budget.is_none() || !COSTLY_SETTINGS.contains(&directive)
     }
 
     pub(super) fn extent_bytes(&self) -> i64 {
@@ -251,8 +266,21 @@ impl Plan {
     }
 }
 
-fn directives(rng: &mut Rng, table: &[(&str, &str)]) -> Vec<String> {
-    half_of(rng, table).iter().map(|(name, values)| format!("{name} {}", one_of(rng, values))).collect()
+/// Chooses rows of a table, each with its own generator. A new row thus changes nothing else in the default plans.
+fn some_rows<'a, T: Copy>(seed: u64, table: &[(&'a str, T)], one_in: usize) -> impl Iterator<Item = (&'a str, T, Rng)> {
+    table.iter().filter_map(move |&(name, value)| {
+        let mut rng = Rng::named(seed, name);
+        rng.chance(one_in).then_some((name, value, rng))
+    })
+}
+
+fn lowered(seed: u64, table: &[(&str, usize)], one_in: usize) -> String {
+    let rows = some_rows(seed, table, one_in);
+    rows.map(|(name, least, mut rng)| format!("{name}={} ", least * size_up_to(&mut rng, 16))).collect()
+}
+
+fn directives(seed: u64, table: &[(&str, &str)]) -> Vec<String> {
+    some_rows(seed, table, 2).map(|(name, values, mut rng)| format!("{name} {}", one_of(&mut rng, values))).collect()
 }
 
 pub(super) fn half_of<T: Copy>(rng: &mut Rng, all: &[T]) -> Vec<T> {
