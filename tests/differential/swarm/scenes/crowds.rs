@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::snapshots::{STALL, assert_replica_follows, begin_save, finish_snapshots};
+use super::snapshots::{assert_replica_follows, begin_save, finish_snapshots};
 use super::{Scene, Twins};
 use crate::common::{Reply, Rng, ok};
 use crate::generator::{Args, words};
@@ -23,7 +23,7 @@ pub(super) const THROTTLED: Scene = Scene {
     name: "throttled",
     plan: |seed| unordered(seed, "MAX_KEPT_BYTES=20000 CHUNK_BYTES=4000 TURN_BYTES=500"),
     paths: &["reads overtake throttled writes"],
-    min_plays: 3,
+    min_plays: 2,
     play: outrun_snapshot,
 };
 
@@ -46,7 +46,7 @@ pub(super) const FULL_MEMORY: Scene = Scene {
 
 pub(super) const SHORT_HEADROOM: Scene = Scene {
     name: "short-headroom",
-    plan: |seed| unordered(seed, ""),
+    plan: |seed| unordered(seed, "MIN_CREDIT_BYTES=4000"),
     paths: &["a request waits in its socket"],
     min_plays: 2,
     play: fill_headroom,
@@ -131,7 +131,7 @@ fn outrun_snapshot(twins: &mut Twins, rng: &mut Rng) {
         twins.run_lines(&format!("SELECT {database};DEBUG POPULATE 300 old 2000"));
     }
     node.ok("CONFIG SET rdbcompression no");
-    begin_save(node, STALL);
+    begin_save(node, "CONFIG SET rdb-key-save-delay 200");
     crowd(twins, rng, pipelines(&[ORDERED, "APPEND old% x, APPEND old% y, DEL old%"], 100), || {});
     finish_snapshots(node);
     twins.assert_equal(node);

@@ -21,7 +21,7 @@ const THRESHOLDS: &str = "CHUNK_BYTES=2000 TURN_BYTES=500 MIN_LARGE_VALUE_ELEMEN
     PIECE_BYTES=1000 SCRIPT_KEYS=4 SCRIPT_FETCHES=2 ";
 const SLOW_DOWN: &str = "CONFIG SET rdb-key-save-delay 30";
 /// A snapshot then lasts until it is hurried.
-pub(super) const STALL: &str = "CONFIG SET rdb-key-save-delay 1000";
+const STALL: &str = "CONFIG SET rdb-key-save-delay 1000";
 
 pub(super) const SAVE: Scene = Scene {
     name: "save",
@@ -55,8 +55,12 @@ pub(super) const COLD_SAVE: Scene = Scene {
         thresholds: format!("{THRESHOLDS}MAX_WARM_BYTES=0 EXTENT_BYTES=16384 MIN_COLD_BYTES=45 COLD_WINDOW_BYTES=5000"),
         ..Plan::plain(seed, &[2])
     },
-    paths: &["a snapshot fetches a cold value", "cold values arrive for an earlier snapshot"],
-    min_plays: 6,
+    paths: &[
+        "a lent table returns with records",
+        "a snapshot fetches a cold value",
+        "cold values arrive for an earlier snapshot",
+    ],
+    min_plays: 8,
     play: save,
 };
 
@@ -117,16 +121,17 @@ fn writes(rng: &mut Rng) -> Vec<Args> {
 
 /// Acts while a snapshot runs. There may be few events, because a later move can undo the harm of an earlier one.
 fn interfere(twins: &mut Twins, rng: &mut Rng) {
-    const WIDE_SCRIPT: &[u8] = b"for n = 0, 60 do redis.call('APPEND', 'k' .. n, 'z') end \
-        redis.call('APPEND', 's0', 'z') redis.call('LPOP', 'l0') return #redis.call('KEYS', 'k1*')";
+    const WIDE_SCRIPT: &[u8] =
+        b"local keys = #redis.call('KEYS', 'k1*') for n = 0, 200 do redis.call('APPEND', 'k' .. n, 'z') end \
+        redis.call('APPEND', 's0', 'z') redis.call('LPOP', 'l0') return keys";
     for _ in 0..size_up_to(rng, 6) {
         sleep(Duration::from_millis(rng.pick(&[0, 5, 20, 50])));
         let database = rng.below(KEYS.len());
         match rng.below(8) {
-            0..=3 => twins.run(&writes(rng)),
+            0..=2 => twins.run(&writes(rng)),
             4 => twins.run_lines(&format!("SWAPDB {database} {}", (database + 1) % KEYS.len())),
             5 => twins.run_lines(&format!("SELECT {database};FLUSHDB {};INCR new", one_of(rng, "SYNC|ASYNC"))),
-            6 => twins
+            3 | 6 => twins
                 .run(&[words(&format!("SELECT {database}")), with(words("EVAL"), [WIDE_SCRIPT.into(), "0".into()])]),
             _ => {}
         }
