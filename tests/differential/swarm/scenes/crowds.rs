@@ -47,7 +47,12 @@ pub(super) const FULL_MEMORY: Scene = Scene {
 pub(super) const SHORT_HEADROOM: Scene = Scene {
     name: "short-headroom",
     plan: |seed| unordered(seed, "MIN_CREDIT_BYTES=4000"),
-    paths: &["a request waits in its socket"],
+    paths: &[
+        "a remote reply waits for credit",
+        "a reply waits for credit",
+        "a request waits in its socket",
+        "the oldest waiter gets the pass",
+    ],
     min_plays: 2,
     play: fill_headroom,
 };
@@ -169,7 +174,11 @@ fn fill_headroom(twins: &mut Twins, rng: &mut Rng) {
     node.cmd("DEBUG SHORT-MEMORY 0 1000000");
     let pipeline = |rng: &mut Rng| {
         let (key, value) = (rng.next(), format!("{:020}", rng.next()).repeat(rng.pick(&[500, 5000])));
-        let lines = format!("RPUSH {key} {value};INCR n;LRANGE {key} 0 0;LLEN {key};LPOP {key};GET n");
+        let reads = format!("LRANGE {key} 0 -1;LLEN {key};LPOP {key};LRANGE {key} 0 -1;MGET{}", " n m".repeat(50));
+        let lines = format!(
+            "SET s {value};RPUSH {key}{};INCR n;{reads};DEL {key};INCR n;GET s",
+            format!(" {value:.4000}").repeat(30)
+        );
         lines.split(';').map(words).collect()
     };
     crowd(twins, rng, pipeline, || node.ok("CLIENT PAUSE 4 WRITE"));
