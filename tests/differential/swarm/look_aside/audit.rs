@@ -204,7 +204,12 @@ impl<'a> Audit<'a> {
             self.complain(&format!("service: {} keys without an expiry are lost", count(Class::Permanent)));
         }
         if count(Class::Hot) > MAX_LOST_HOT_KEYS && knows_hot_keys && !self.app.policy().ends_with("random") {
-            self.complain(&format!("service: {} of {HOT_KEYS} hot keys are evicted", count(Class::Hot)));
+            let others = count(Class::Ordinary);
+            let left = self.app.stock().items.iter().filter(|item| item.class == Class::Ordinary).count();
+            self.complain(&format!(
+                "service: {} hot keys are evicted with {others} others, and {left} stay",
+                count(Class::Hot)
+            ));
         }
     }
 

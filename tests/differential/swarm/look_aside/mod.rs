@@ -35,8 +35,8 @@ const MIB: i64 = 1 << 20;
 const BUDGETS: &[(i64, i64)] = &[(128, 80), (128, 80), (192, 64), (192, 64), (256, 192), (512, 384)];
 /// A container allows one shard for this much memory above `maxmemory`.
 const SHARD_MIB: i64 = 16;
-const TURNOVERS: usize = 3;
-const STEPS_PER_TURNOVER: usize = 3;
+const TURNOVERS: i64 = 3;
+const STEPS_PER_TURNOVER: i64 = 3;
 const WORKERS: usize = 3;
 const HOT_KEYS: usize = 100;
 /// LRU counts seconds, so it can tell hot keys only from those unused for this long.
@@ -85,15 +85,23 @@ pub(super) fn run(nodes: &Nodes) {
     let app = &Application::start(nodes, rng);
     let mut audit = Audit::new(app);
     audit.judge("filling".to_owned(), || app.serve(app.evictable_bytes, rng));
-    let mut step_ends = [Instant::now(); 2];
-    for step in 0..TURNOVERS * STEPS_PER_TURNOVER {
+    let mut step_end = Instant::now();
+    let mut left_bytes = TURNOVERS * STEPS_PER_TURNOVER * app.step_bytes();
+    for step in 0.. {
+        if left_bytes <= 0 {
+            break;
+        }
+        let bytes = app.step_bytes();
+        left_bytes -= bytes;
         if app.policy().ends_with("lru") {
-            std::thread::sleep(LRU_RESOLUTION.saturating_sub(step_ends[0].elapsed()));
+            std::thread::sleep(LRU_RESOLUTION.saturating_sub(step_end.elapsed()));
         }
         let beside = rng.chance(3).then(|| rng.pick(&behaviours));
         let disturbance = (!plan.disturbances.is_empty()).then(|| rng.pick(&plan.disturbances));
-        audit.judge(format!("traffic with {beside:?} and {disturbance:?}"), || app.step(beside, disturbance, rng));
-        step_ends = [step_ends[1], Instant::now()];
+        audit.judge(format!("traffic with {beside:?} and {disturbance:?}"), || {
+            app.step(bytes, beside, disturbance, rng)
+        });
+        step_end = Instant::now();
         // Without traffic, few bytes are written, so few may be evicted.
         if let Some(behaviour) = behaviours.get(step) {
             audit.judge(format!("{behaviour:?}"), || {
@@ -244,14 +252,19 @@ impl<'a> Application<'a> {
         });
     }
 
+    /// Returns how much the next step writes. Most ordinary items must outlast it, or hot keys would not be the hottest.
+    fn step_bytes(&self) -> i64 {
+        let bytes: i64 = self.stock().items.iter().filter(|item| item.class == Class::Ordinary).map(Item::bytes).sum();
+        bytes.max(self.evictable_bytes / 2) / STEPS_PER_TURNOVER
+    }
+
     /// Replaces a part of the cache.
-    fn step(&self, behaviour: Option<Behaviour>, disturbance: Option<Disturbance>, rng: &mut Rng) {
+    fn step(&self, bytes: i64, behaviour: Option<Behaviour>, disturbance: Option<Disturbance>, rng: &mut Rng) {
         self.heat(rng);
-        let jobs: [&(dyn Fn(&mut Rng) + Sync); 3] = [
-            &|rng| self.serve(self.evictable_bytes / STEPS_PER_TURNOVER as i64, rng),
-            &|rng| _ = behaviour.map(|behaviour| behaviour.run(self, rng)),
-            &|rng| _ = disturbance.inspect(|disturbance| disturb(self.nodes, *disturbance, rng)),
-        ];
+        let jobs: [&(dyn Fn(&mut Rng) + Sync); 3] =
+            [&|rng| self.serve(bytes, rng), &|rng| _ = behaviour.map(|behaviour| behaviour.run(self, rng)), &|rng| {
+                _ = disturbance.inspect(|disturbance| disturb(self.nodes, *disturbance, rng))
+            }];
         side_by_side(jobs.map(|job| (job, Rng::new(rng.next()))), |(job, mut rng)| job(&mut rng));
         self.nodes.all.iter().for_each(|node| node.hurry_snapshots());
     }

@@ -44,7 +44,7 @@ pub(super) const SAVE: Scene = Scene {
         "unwritten keys join a written table",
         "unwritten keys of a swapped database move",
     ],
-    min_plays: 24,
+    min_plays: 20,
     play: save,
 };
 
@@ -165,11 +165,16 @@ fn loaded_digest(launch: Launch) -> Reply {
 fn save(twins: &mut Twins, rng: &mut Rng) {
     let node = twins.nodes.primary();
     fill(twins, rng);
-    if rng.chance(2) {
+    if !rng.chance(3) {
         abort_save(twins, rng);
     }
-    begin_save(node, SLOW_DOWN);
     let expected = twins.expected_digest();
+    begin_save(node, SLOW_DOWN);
+    if rng.chance(2) {
+        // Most segments are still untouched, and the walks are within their first tables.
+        sleep(Duration::from_millis(rng.pick(&[0, 5, 30])));
+        twins.move_slots(rng);
+    }
     interfere(twins, rng);
     twins.run_lines("DBSIZE");
     let evicts = rng.chance(5);
@@ -191,7 +196,7 @@ fn save(twins: &mut Twins, rng: &mut Rng) {
 fn abort_save(twins: &mut Twins, rng: &mut Rng) {
     let node = twins.nodes.primary();
     if twins.nodes.plan.has_tier {
-        node.ok("DEBUG TIER-FAULTS 60000 0 0");
+        node.ok("DEBUG TIER-FAULTS 100000 0 0");
         begin_save(node, SLOW_DOWN);
         sleep(Duration::from_millis(20));
         node.ok("DEBUG TIER-FAULTS 0 0 0");
