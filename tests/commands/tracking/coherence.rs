@@ -101,10 +101,10 @@ fn no_cache_keeps_an_old_value_while_the_table_gives_way() {
         };
         wait_until("the table is full", || read_one() > 0);
         for _ in 0..5 {
-            let (seed, end) = (rng.next(), Instant::now() + ROUND_TIME);
+            let seed = rng.next();
             done.store(false, Ordering::Relaxed);
             std::thread::scope(|scope| {
-                let writer = scope.spawn(|| write(&server, 0, Rng::new(seed), 40, end));
+                let writer = scope.spawn(|| write(&server, 0, Rng::new(seed), 40));
                 let reader = scope.spawn(|| read(&server, Rng::new(!seed), 40, &done));
                 while !writer.is_finished() {
                     read_one();
