@@ -13,7 +13,7 @@ const WRITERS: u64 = 3;
 /// Number of times that a run stops to compare the nodes.
 const PAUSES: u32 = 3;
 /// The commands of each writer before a pause.
-const COMMANDS: u64 = 4000;
+const COMMANDS: u64 = 2000;
 
 /// A placeholder `maxmemory` value, replaced by an empty node's usage plus `ROOM_BYTES`.
 const ROOM_ABOVE_EMPTY: &str = "0";

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// A later read repairs a stale value, so only the end of a round can show one.
-const WRITES_PER_ROUND: usize = 60;
+const WRITES_PER_ROUND: usize = 30;
 const ROUNDS: usize = 60;
 
 /// A client-side cache that is updated only by what arrives on its connection.

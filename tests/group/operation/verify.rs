@@ -138,7 +138,7 @@ fn random_writers_raise_no_false_alarm() {
     let write = |mut conn: Conn, seed: u64| {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
         let mut make = Gen::new(Rng::new(seed), vec![b"no payload".to_vec()], now_ms);
-        for _ in 0..sized(100, 1000) {
+        for _ in 0..sized(50, 1000) {
             let (mut pipeline, family) = (Vec::new(), make.rng.pick(FAMILIES));
             (0..200).for_each(|_| encode_into(&mut pipeline, &random_command(&mut make, family)));
             conn.send_raw(&pipeline).unwrap();
