@@ -253,7 +253,9 @@ impl Drop for Nodes<'_> {
         for node in &self.all {
             let log = node.log();
             let lines: Vec<&str> = log.lines().filter(|line| !line.contains("rare path")).collect();
-            eprintln!("--- port {}:\n{}", node.port, lines[lines.len().saturating_sub(SHOWN_LOG_LINES)..].join("\n"));
+            let (earlier, last) = lines.split_at(lines.len().saturating_sub(SHOWN_LOG_LINES));
+            let warnings = earlier.iter().filter(|line| line.contains(" # ")).take(SHOWN_LOG_LINES);
+            eprintln!("--- port {}:\n{}", node.port, warnings.chain(last).copied().collect::<Vec<_>>().join("\n"));
         }
         let events = self.events.get_mut().unwrap_or_else(PoisonError::into_inner).join(", ");
         eprintln!("{:?}\nevents: {events}", self.plan);
