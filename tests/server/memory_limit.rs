@@ -3,67 +3,17 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::common::conn::{Conn, Reply, encode, is_gone};
-use crate::common::server::TempDir;
+use crate::common::container::Container;
 use crate::common::{
-    Launch, Server, config, free_port, info_number, pong, raise_open_files, skip, wait_until, wait_until_data_fits,
+    Launch, Server, config, free_port, info_number, pong, raise_open_files, wait_until, wait_until_data_fits,
 };
 
 const MIB: u64 = 1 << 20;
 const WARNING: &str = "The kernel kills the node";
-
-/// A folder that replaces `/sys/fs/cgroup` in a server's own mount namespace.
-pub(crate) struct Container {
-    folder: TempDir,
-    limit_file: &'static str,
-}
-
-impl Container {
-    /// Returns one container for each cgroup version, or none if this machine forbids the namespaces.
-    pub(crate) fn of_each_version(bytes: u64) -> Vec<Container> {
-        let empty = TempDir::new();
-        let probe =
-            Command::new("unshare").args(["-rm", "mount", "--bind"]).arg(empty.path()).arg("/sys/fs/cgroup").output();
-        if !probe.is_ok_and(|output| output.status.success()) {
-            skip("unshare cannot create a mount namespace");
-            return Vec::new();
-        }
-        let create = |limit_file| {
-            let container = Container { folder: TempDir::new(), limit_file };
-            fs::create_dir(container.folder.path().join("memory")).unwrap();
-            container.set_limit(bytes);
-            container
-        };
-        vec![create("memory/memory.limit_in_bytes"), create("memory.max")]
-    }
-
-    fn set_limit(&self, bytes: u64) {
-        self.write(self.limit_file, &format!("{bytes}\n"));
-    }
-
-    pub(crate) fn set_kernel_bytes(&self, bytes: u64) {
-        match self.limit_file {
-            "memory.max" => self.write("memory.stat", &format!("anon 1\nkernel {0}\nslab 1\nsock {0}\n", bytes / 2)),
-            _ => self.write("memory/memory.kmem.usage_in_bytes", &format!("{bytes}\n")),
-        }
-    }
-
-    fn write(&self, file: &str, text: &str) {
-        let new = self.folder.path().join("new");
-        fs::write(&new, text).unwrap();
-        fs::rename(new, self.folder.path().join(file)).unwrap();
-    }
-
-    pub(crate) fn start(&self, args: &[&str]) -> Server {
-        let script = r#"mount --bind "$0" /sys/fs/cgroup && exec "$@""#;
-        let wrapper = ["unshare", "-rm", "sh", "-c", script, self.folder.path().to_str().unwrap()];
-        Launch::basalt().through(&wrapper).args(args).start()
-    }
-}
 
 #[test]
 fn clients_that_do_not_read_are_closed_before_the_container_is_full() {

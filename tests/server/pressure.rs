@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::conn::{Conn, Reply, encode};
+use crate::common::container::Container;
 use crate::common::{Server, data_bytes, info_number, ok, raise_open_files, wait_until, wait_until_data_fits};
-use crate::memory_limit::Container;
 
 const MIB: u64 = 1 << 20;
 
