@@ -207,14 +207,15 @@ impl Headroom {
         bytes <= self.max_credit(RESERVED_BYTES.load(Relaxed))
     }
 
-    /// Returns half of the free headroom, so that smaller requests find room after larger ones. Small ones may also use
-    /// the overdraft, and so continue while a slow reader, a replica or a snapshot holds the headroom.
+    /// Returns half of the free headroom, but nothing of the last quarter, in which the oldest waiter finishes. Small
+    /// requests may use that and the overdraft, and so continue while a slow reader, a replica or a snapshot holds the rest.
     fn max_credit(self, reserved_bytes: usize) -> usize {
         let taken = self.used_bytes + reserved_bytes;
         let small = self.with_overdraft().saturating_sub(taken) / SMALL_SHARE_DIVISOR;
         // A simulated shortage leaves the overdraft as it is.
         let small = if self.bytes == swarm::max_headroom_bytes() { 0 } else { small };
-        small.max(self.bytes.saturating_sub(taken) / 2)
+        let free = self.bytes.saturating_sub(taken);
+        (free / 2).min(free.saturating_sub(self.half() / 2)).max(small)
     }
 
     pub(crate) fn reserve(self, bytes: usize) -> Option<Reservation> {
@@ -245,19 +246,22 @@ pub(crate) fn may_allocate(bytes: usize) -> bool {
     (bytes <= SMALL_BYTES || has_room_for(bytes)) && !swarm::refuses_memory()
 }
 
-/// Returns whether a reply may allocate `bytes`: within the room that credit promises, or else by the measured memory.
+/// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
+/// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
-    let is_small = bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR;
-    let has_credit =
-        || if bytes <= SMALL_BYTES { !Headroom::now().is_fatal() } else { Headroom::now().admits_value(bytes) };
-    (is_small || has_credit() || has_room_for(bytes)) && !swarm::refuses_memory()
+    may_allocate(bytes)
+        && (bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR || !Headroom::now().is_fatal() || has_room_for(bytes))
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.
 #[cold]
 fn has_room_for(bytes: usize) -> bool {
-    let Some(limit) = cgroup::memory_limit() else { return Headroom::now().shortage(bytes) == 0 };
-    let fits = |taken: usize| taken + margin::FIXED_BYTES + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
+    let headroom = Headroom::now();
+    let Some(limit) = cgroup::memory_limit() else { return headroom.shortage(bytes) == 0 };
+    // Work that credit has admitted must be able to finish. Anything larger leaves a reserve for the other shards.
+    let is_admitted = headroom.admits_value(bytes) || bytes <= headroom.half() && !headroom.is_fatal();
+    let reserve = if is_admitted { Margin::now().measured_kernel_bytes } else { margin::FIXED_BYTES };
+    let fits = |taken: usize| taken + reserve + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
     let fits_resident = || fits(Meter::open().and_then(|meter| meter.read()).map_or(0, |now| now.anonymous_bytes));
     let fits_after_release = || {
         memory::release();
@@ -295,7 +299,7 @@ mod tests {
     #[test]
     fn small_requests_get_credit_when_large_ones_have_taken_theirs() {
         let at = |transit: usize| Headroom::of(Margin::of(512 << 20, 0), 384 << 20, transit << 20);
-        assert_eq!([0, 30, 40, 52, 56].map(|transit| at(transit).max_credit(0) >> 10), [20480, 5120, 2048, 512, 0]);
+        assert_eq!([0, 30, 40, 52, 56].map(|transit| at(transit).max_credit(0) >> 10), [20480, 3328, 2048, 512, 0]);
         assert_eq!(at(10).max_credit(20 << 20), at(30).max_credit(0));
     }
 }
