@@ -123,8 +123,7 @@ fn waiting_block(end: &str) -> (Node, Conn, Conn) {
     let (node, mut conn) = cache(1, "volatile-lru");
     let fill = "for n = 1, 300000 do redis.call('SETEX', n, 999, string.rep('x', 100)) end";
     assert!(!conn.argv(&["EVAL", fill, "0"]).is_error());
-    // The copies exceed `maxmemory`, so they cannot all stay provisional.
-    run(&mut conn, "SETRANGE source 1500000 x\nCONFIG SET maxmemory-samples 64\n");
+    run(&mut conn, "SETRANGE source 1000000 x\nCONFIG SET maxmemory-samples 64\n");
     let (mut writer, limit) = (node.conn(), data_bytes(&mut conn) / 3);
     let block = format!("MULTI\nSET short 5 PX 2\n{}{end}", numbered("COPY source copy@", 12));
     writer.send_raw(format!("CONFIG SET maxmemory {limit}\n{block}EXEC\n").as_bytes()).unwrap();

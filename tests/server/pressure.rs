@@ -142,18 +142,26 @@ fn a_burst_of_large_replies_stays_within_the_container_on_every_path() {
             "LRANGE list 0 -1\nLLEN list\n".to_owned(),
             "MULTI\nLRANGE list 0 -1\nEXEC\n".to_owned(),
             "EVAL \"return redis.call('LRANGE', KEYS[1], 0, -1)\" 1 list\n".to_owned(),
+            // The first script of the burst is slow, so the others queue for its lock.
+            "EVAL \"if redis.call('INCR', KEYS[2]) == 2 then for n = 1, 9e6 do end end \
+                return redis.call('LRANGE', KEYS[1], 0, -1)\" 2 list {list}calls\n"
+                .to_owned(),
         ] {
             let read = |conn: &mut Conn| lines.lines().map(|_| conn.read().unwrap()).collect::<Vec<_>>();
             conn.send_raw(lines.as_bytes()).unwrap();
             let expected = read(&mut conn);
             let mut clients = [(); 100].map(|()| server.conn());
-            // Small replies must not make the node expect small ones.
+            // The node forgets that reply, and sees small ones instead.
+            std::thread::sleep(Duration::from_millis(400));
             clients.iter_mut().for_each(|client| (0..3).for_each(|_| _ = client.ok("MGET a b c d")));
             std::thread::scope(|scope| {
                 server.signal(libc::SIGSTOP);
                 for client in &mut clients {
                     client.send_raw(lines.as_bytes()).unwrap();
-                    scope.spawn(|| assert!(read(client) == expected));
+                    scope.spawn(|| {
+                        let replies = read(client);
+                        assert!(replies == expected, "{lines:.40}: {:.200}", format!("{replies:?}"));
+                    });
                 }
                 server.signal(libc::SIGCONT);
             });

@@ -63,7 +63,12 @@ impl Shard {
 
     fn run_events(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: &mut Attempt) -> Result<(), Need> {
         let Attempt { run, footprint, is_calling, denials } = attempt;
-        let slice = SCRIPT_SLICE.as_nanos() as u64;
+        // Scripts that have queued for a lock have no credit. Each yields once, so that the replies leave in between.
+        let yields = self.gates.large_replies
+            && footprint.transaction.is_some()
+            && !footprint.was_suspended
+            && self.client_memory.is_tight();
+        let slice = if yields { 1 } else { SCRIPT_SLICE.as_nanos() as u64 };
         let mut nanoseconds = 0;
         while nanoseconds < slice {
             nanoseconds += match if *is_calling { Event::Call } else { run.resume() } {
