@@ -17,6 +17,7 @@ use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::BLOCK_EVICTION_STALL;
 use crate::shard::orders::Order;
 use crate::shard::{Message, Shard, ShardIo};
+use crate::types::MemoryLimit;
 
 const BLOCK_POLL: Duration = Duration::from_millis(1);
 /// A block that does not wait may keep growing while the data is below this multiple of `maxmemory`.
@@ -85,9 +86,12 @@ impl Evictor<'_> {
         }
     }
 
-    /// Returns whether a block's next command could store `bytes` if nothing were evicted first.
+    /// Returns whether a block's next command could store `bytes` if nothing were evicted first. An earlier excess
+    /// beyond the usual ceiling leaves no room for provisional data.
     pub(crate) fn is_below_ceiling(&mut self, bytes: usize) -> bool {
-        self.stored_bytes().saturating_add(bytes) <= room::ceiling(self.data.encodings.memory)
+        let limit = self.data.encodings.memory;
+        self.data.bytes_of_node(self.env) <= room::ceiling(MemoryLimit { base_bytes: 0, ..limit })
+            && self.stored_bytes().saturating_add(bytes) <= room::ceiling(limit)
     }
 
     /// Returns the size of the data, including what running blocks and scripts have stored.
