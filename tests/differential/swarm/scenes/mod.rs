@@ -6,6 +6,7 @@
 
 mod cold_values;
 mod crowds;
+mod retries;
 mod snapshots;
 mod twins;
 mod waiting;
@@ -40,6 +41,7 @@ pub(super) const ALL: &[Scene] = &[
     crowds::SHORT_HEADROOM,
     crowds::PAUSES,
     crowds::LAGGING_REPLICA,
+    retries::RETRIES,
     waiting::MOVED_KEYS,
     waiting::SLOW_READERS,
 ];
