@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::batch::Origin;
 use super::credit::Credit;
 use super::hold::{Hold, Withheld};
-use super::limits::MAX_IN_FLIGHT_BYTES;
+use super::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES};
 use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::{InputBlocks, QueryBuffer};
@@ -74,6 +74,7 @@ impl Connection {
     /// Frees the empty buffers that are kept for the next request.
     pub(crate) fn free_idle_buffers(&mut self) {
         self.client.output.replies.shrink();
+        self.client.output.free_unused_buffer();
         if self.input.bytes.is_empty() {
             self.input.bytes.free();
         }
@@ -288,6 +289,13 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// Frees the large buffer that a suppressed reply has left. No send would take it.
+    fn free_unused_buffer(&mut self) {
+        if self.ready.is_empty() && self.ready.buf.capacity() > KEEP_BUFFER_BYTES {
+            self.ready = Out::default();
+        }
+    }
+
     /// Returns whether all output that has passed the reply gate is sent.
     #[inline]
     pub(crate) fn can_send(&self) -> bool {
@@ -516,6 +524,7 @@ impl Client {
     /// Discards the reply written since `start`, because the client has suppressed it.
     pub(crate) fn drop_reply(&mut self, start: ReplyStart) {
         self.output.ready.truncate(start.out);
+        self.output.free_unused_buffer();
         self.output.replies.truncate_stashed_replies(start.waiting);
     }
 
