@@ -218,3 +218,32 @@ fn the_memory_of_a_burst_comes_back_on_many_shards() {
     }
     wait_until("the buffers are returned", || server.rss() < before + 45 * MIB);
 }
+
+#[test]
+fn suppressed_replies_keep_no_buffers() {
+    for shards in ["1", "3"] {
+        let server = Server::basalt(&["--shards", shards, "--shards-active", shards]);
+        let mut conn = server.conn();
+        let lines = format!("CLIENT REPLY OFF\n{}\nINCR done\n", store_items(&mut conn));
+        let mut clients = [(); 20].map(|()| server.conn());
+        clients.iter_mut().for_each(|client| client.send_raw(lines.as_bytes()).unwrap());
+        wait_until("all have run", || conn.ok("INCRBY done 0").int() == 20);
+        wait_until("the buffers are freed", || info_number(&mut conn, "mem_not_counted_for_evict") < 2 * MIB);
+    }
+}
+
+#[test]
+fn large_values_wait_until_their_copies_for_a_replica_fit() {
+    let Some(container) = Container::of_each_version(512 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 2, "allkeys-lru");
+    conn.ok("CONFIG SET repl-diskless-sync-delay 0");
+    let _replica = Server::basalt(&["--replicaof", "127.0.0.1", &server.port.to_string()]);
+    fill(&mut conn, 370);
+    wait_until("the replica has all data", || conn.ok("WAIT 1 100").int() == 1);
+    let value = &"v".repeat(12 * MIB as usize);
+    std::thread::scope(|scope| {
+        for mut client in [(); 12].map(|()| server.conn()) {
+            scope.spawn(move || assert_eq!(client.argv(&["SET", "large", value]), ok()));
+        }
+    });
+}

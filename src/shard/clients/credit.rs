@@ -85,7 +85,7 @@ impl PassHolder {
             // A lone value has all its memory from the first byte on.
             let value_bytes = input.parser.large().map_or(0, |value| value.reserved_bytes());
             let is_lone_value = value_bytes > 0 && request_bytes(input, client) - value_bytes < FIRST_RECEIVE_BYTES;
-            let may_give_way = is_lone_value || held_ms >= MAX_VALUE_WAIT_MS;
+            let may_give_way = held_ms >= if is_lone_value { CLOSABLE_AFTER_MS } else { MAX_VALUE_WAIT_MS };
             return is_unfinished && !(may_give_way && headroom.shortage(value_bytes) == 0);
         }
         if is_unfinished && !client.paused_by.has(PauseReason::PAUSE) {
@@ -285,6 +285,12 @@ impl ClientMemory {
     #[inline]
     pub(super) fn wanted_bytes(&self) -> usize {
         self.unread.wanted_bytes.max(self.requests.overdue_bytes).max(self.replies.overdue_bytes)
+    }
+
+    /// Returns whether work of `bytes` needs credit, if `count` times as much may begin at once.
+    pub(super) fn needs_credit(&self, bytes: usize, count: usize) -> bool {
+        bytes > threshold!(MIN_CREDIT_BYTES)
+            && self.headroom.used_bytes.saturating_add(bytes.saturating_mul(count)) > self.headroom.half()
     }
 
     /// Gives a client `bytes` of credit if they are free. Returns whether it did.

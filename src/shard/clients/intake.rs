@@ -2,7 +2,7 @@
 //!
 //! While the headroom is tight, a shard receives only the first bytes of a request, which is enough for most reads and
 //! for an operator. The size of the rest is unknown, so the client takes new credit whenever its input has doubled. A
-//! large value announces its size, and takes credit for all of it.
+//! large value announces its size, and takes credit for all of it and for its copies in the log.
 
 use super::credit::Need;
 use super::memory::{ClientMemory, input_bytes};
@@ -65,12 +65,13 @@ impl ClientMemory {
         // The input may double, and is copied when it runs.
         let bytes = (4 * held_bytes).max(threshold!(MIN_CREDIT_BYTES));
         let need = Need::Input(bytes / 2 + value_bytes);
-        if self.take_credit(env, client, need, bytes + value_bytes) {
+        let bytes = bytes + value_bytes + self.logged_bytes(value_bytes);
+        if self.take_credit(env, client, need, bytes) {
             return true;
         }
         rare_path!("a request waits in its socket");
         client.credit.awaits_input = true;
-        self.await_credit(env, client.socket, need, bytes + value_bytes);
+        self.await_credit(env, client.socket, need, bytes);
         false
     }
 
@@ -83,12 +84,19 @@ impl ClientMemory {
         input.len() >= bytes || client.session.modes.from_primary || self.admit_value(env, input, client, bytes)
     }
 
+    /// Returns the size of the copies that the write log and the stream make of a value.
+    fn logged_bytes(&self, value_bytes: usize) -> usize {
+        if self.logs_writes { 2 * value_bytes } else { 0 }
+    }
+
     fn admit_value(&mut self, env: &Env, input: &mut Input, client: &mut Client, bytes: usize) -> bool {
         if bytes >= MIN_CREDIT_BYTES {
             self.read_headroom();
         }
-        let has_credit = self.headroom.used_bytes + bytes <= self.headroom.half()
-            || self.has_input_credit(env, client, request_bytes(input, client), bytes);
+        // The value counts from its first byte on, but the copies of many values can appear in one tick.
+        let is_ample = self.headroom.used_bytes + bytes <= self.headroom.half()
+            && !self.needs_credit(self.logged_bytes(bytes), env.shared.client_count());
+        let has_credit = is_ample || self.has_input_credit(env, client, request_bytes(input, client), bytes);
         if has_credit && self.headroom.admits_value(bytes) && transit::may_allocate(bytes) {
             if let Some(value) = input.parser.large() {
                 // The headroom has no room for the copies of a buffer that grows.

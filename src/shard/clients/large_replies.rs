@@ -67,12 +67,6 @@ impl ClientMemory {
         self.read_headroom();
     }
 
-    /// Returns whether replies of `bytes` need credit if `count` of them may be built at once.
-    fn needs_credit(&self, bytes: usize, count: usize) -> bool {
-        bytes > threshold!(MIN_CREDIT_BYTES)
-            && self.headroom.used_bytes.saturating_add(bytes.saturating_mul(count)) > self.headroom.half()
-    }
-
     /// Returns the credit that a command needs to run on this shard now, if any.
     #[cold]
     pub(in crate::shard) fn credit_to_run(

@@ -82,6 +82,8 @@ pub(in crate::shard) struct ClientMemory {
     pub(super) unread: UnreadSockets,
     /// Whether requests need credit, because the headroom has recently been tight.
     pub(super) limits_intake: bool,
+    /// Whether the write log was on at the last housekeeping.
+    pub(super) logs_writes: bool,
     pub(super) requests: CreditQueue,
     pub(super) replies: CreditQueue,
     pub(in crate::shard) large_replies: LargeReplies,
@@ -143,7 +145,8 @@ impl ClientMemory {
     }
 
     /// The periodic work: reads the headroom, and lets clients work without credit once a shortage is over.
-    pub(in crate::shard) fn maintain(&mut self, env: &Env, gates: &mut Gates) {
+    pub(in crate::shard) fn maintain(&mut self, env: &Env, gates: &mut Gates, logs_writes: bool) {
+        self.logs_writes = logs_writes;
         self.read_headroom();
         self.limits_intake &= self.is_tight();
         if !self.headroom.is_exhausted() && !env.shared.clients.totals.reply_pass.is_backed_up(env.now.steady_ms) {
