@@ -139,6 +139,11 @@ impl CreditQueue {
         self.holder.as_ref().is_some_and(|it| it.socket == client.socket && client.begun_requests() >= it.request)
     }
 
+    /// Returns whether a client has held the pass for less than [`CLOSABLE_AFTER_MS`].
+    pub(super) fn has_new_pass(&self, socket: SocketId, now_ms: u64) -> bool {
+        self.holder.as_ref().is_some_and(|it| it.socket == socket && now_ms.abs_diff(it.since_ms) < CLOSABLE_AFTER_MS)
+    }
+
     fn holds_pass(&self, socket: SocketId) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.socket == socket)
     }

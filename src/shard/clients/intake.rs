@@ -97,7 +97,11 @@ impl ClientMemory {
         let is_ample = self.headroom.used_bytes + bytes <= self.headroom.half()
             && !self.needs_credit(self.logged_bytes(bytes), env.shared.client_count());
         let has_credit = is_ample || self.has_input_credit(env, client, request_bytes(input, client), bytes);
-        if has_credit && self.headroom.admits_value(bytes) && transit::may_allocate(bytes) {
+        // Before a value overdraws the headroom, the copies of the previous one get time to reach the replicas.
+        let awaits_copies = bytes > transit::SMALL_BYTES
+            && self.headroom.shortage(bytes) > 0
+            && self.requests.has_new_pass(client.socket, env.now.steady_ms);
+        if has_credit && !awaits_copies && self.headroom.admits_value(bytes) && transit::may_allocate(bytes) {
             if let Some(value) = input.parser.large() {
                 // The headroom has no room for the copies of a buffer that grows.
                 value.set_trusted(bytes > self.headroom.half() / 2);
