@@ -84,7 +84,7 @@ impl Compressor {
 
     fn begin_pass(&mut self) -> Pass {
         self.needs_pass = false;
-        let rotates = std::mem::take(&mut self.has_refused) && self.limits.written_bytes > 0;
+        let rotates = std::mem::take(&mut self.has_refused) && self.limits.credit_bytes > 0;
         let rotated_bytes = if rotates { self.hot_bytes / ROTATED_ONE_IN } else { 0 };
         Pass { rotated_bytes, hot_bytes_before: self.hot_bytes, ..Pass::default() }
     }

@@ -55,7 +55,7 @@ pub struct HotLimits {
     /// Above the ceiling, the total length of this keyspace's hot values.
     pub share_bytes: usize,
     /// Above the ceiling, the total length of the values that may become hot until the limits are set again.
-    pub written_bytes: usize,
+    pub credit_bytes: usize,
     /// Whether memory is so short that hot values beyond the share are compressed.
     pub is_short: bool,
 }
@@ -217,10 +217,10 @@ impl Compressor {
     fn admit_hot(&mut self, length: usize) -> bool {
         let limits = &mut self.limits;
         if memory::data_bytes() + length > limits.ceiling_bytes {
-            if limits.written_bytes < length || self.hot_bytes + length > limits.share_bytes {
+            if limits.credit_bytes < length || self.hot_bytes + length > limits.share_bytes {
                 return false;
             }
-            limits.written_bytes -= length;
+            limits.credit_bytes -= length;
         }
         // While compression is off, all values may become plain in the end.
         self.hot_bytes += if self.is_on { length } else { 0 };

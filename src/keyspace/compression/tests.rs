@@ -6,7 +6,7 @@ use crate::keyspace::{Borrowed, Compaction, Expiry, KeyView, Keyspace, NewStr, P
 use crate::rdb::{RecordFormat, Records};
 use crate::slots::SLOTS;
 
-const UNLIMITED: HotLimits = HotLimits { ceiling_bytes: usize::MAX, share_bytes: 0, written_bytes: 0, is_short: false };
+const UNLIMITED: HotLimits = HotLimits { ceiling_bytes: usize::MAX, share_bytes: 0, credit_bytes: 0, is_short: false };
 
 /// A keyspace with compression on, and a clock that the test advances.
 struct Cache {
@@ -201,8 +201,8 @@ fn hot_values_stay_within_their_share_of_a_full_cache() {
         (0..KEYS).for_each(|n| cache.heat(&n.to_string()));
         KEYS - cache.count_compressed(KEYS)
     };
-    let full = HotLimits { ceiling_bytes: 0, share_bytes: 16_000, written_bytes: 10_000, is_short: true };
-    assert_eq!(heat_all(&mut cache, HotLimits { written_bytes: 0, ..full }), 0);
+    let full = HotLimits { ceiling_bytes: 0, share_bytes: 16_000, credit_bytes: 10_000, is_short: true };
+    assert_eq!(heat_all(&mut cache, HotLimits { credit_bytes: 0, ..full }), 0);
     assert_eq!(heat_all(&mut cache, full), 10);
     assert_eq!(heat_all(&mut cache, full), 16);
     // A pass makes room for a value that has become hot since.

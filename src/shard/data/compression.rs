@@ -88,7 +88,7 @@ impl Data {
         HotLimits {
             ceiling_bytes,
             share_bytes: limit / divisor / env.shared.active_shards().max(1),
-            written_bytes: if can_evict { CREDIT_BYTES } else { 0 },
+            credit_bytes: if can_evict { CREDIT_BYTES } else { 0 },
             is_short: memory::data_bytes() > limit / 16 * SHORT_SIXTEENTHS,
         }
     }
