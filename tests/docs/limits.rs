@@ -174,6 +174,11 @@ fn clients() -> Table {
             "Further commands over several shards take locks. A full bundle is followed by another.",
         )
         .row(
+            "memory of tracked keys",
+            "[the free part of `maxmemory`](memory.md#client-side-caching), or 1/64 of it in a full cache",
+            "Random keys are invalidated.",
+        )
+        .row(
             "invalidations of client-side caching in transit to a shard",
             format!("{} per tick, {} in total", bytes(tracking::MESSAGE_BYTES), bytes(tracking::INBOX_BYTES)),
             "Each affected client gets one invalidation of all keys instead.",
