@@ -196,10 +196,12 @@ impl<'a> Batch<'a> {
         accepted > 0
     }
 
-    /// Adds a segment's evictable keys from index `start` on, wrapping around, until the batch has `end`.
+    /// Adds a segment's evictable keys from a random `start` on, wrapping around, until the batch has `end`.
     #[inline]
     fn take(&mut self, segment: &'a Segment, (number, db): (u32, u16), start: usize, end: usize) {
-        let mut bucket = start;
+        let is_mixed =
+            self.scope == EvictionScope::Volatile && segment.len() - segment.volatile() > MAX_SAMPLES_PER_SEGMENT;
+        let mut bucket = if is_mixed { volatile_start(segment, start) } else { start };
         for _ in 0..segment.len() {
             let Some(entry) = segment.get(bucket).filter(|_| self.len < end) else { return };
             if self.scope.includes(entry) {
@@ -223,6 +225,14 @@ impl<'a> Batch<'a> {
         }
         count
     }
+}
+
+/// Turns a random index of a segment into that of a random key with an expiry. Taking the next such key would favour
+/// those after a long run of permanent keys, and eviction moves the newest keys to those places.
+fn volatile_start(segment: &Segment, start: usize) -> usize {
+    let rank = start * segment.volatile() / segment.len();
+    let mut buckets = segment.iter().enumerate().filter(|(_, entry)| entry.has_expiry()).map(|(bucket, _)| bucket);
+    buckets.nth(rank).unwrap_or(start)
 }
 
 /// Returns the `victims` highest ranks in ascending order, or more if they all have the highest score.

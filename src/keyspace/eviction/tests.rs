@@ -67,6 +67,16 @@ fn idle_keys_are_evicted_first() {
 }
 
 #[test]
+fn permanent_keys_do_not_hide_idle_ones() {
+    let policy = policy(PolicyKind::VolatileLru);
+    let expiry = |n| if n < 8000 { Expiry::None } else { Expiry::AtMs(DAY_MS) };
+    let mut space = filled_keyspace(policy.kind, 10_000, expiry, |n| n as u64 * 1000);
+    let gone = evict(&mut space, &policy, 1000, 10_000_000);
+    let recent = gone.iter().filter(|n| **n >= 9500).count();
+    assert!(recent < 50, "{recent} of the 500 newest keys");
+}
+
+#[test]
 fn a_candidate_accessed_after_sampling_is_not_evicted() {
     let kind = PolicyKind::AllKeysLru;
     let policy = policy(kind);
