@@ -215,14 +215,16 @@ pub(crate) struct Bundle {
     transit: Transit,
 }
 
+const LARGE_BLOCKS_PER_BUNDLE: usize = 4;
+
 impl Bundle {
     pub(super) fn is_full(&self) -> bool {
         self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.batch.bytes() >= threshold!(BATCH_BYTES)
     }
 
-    /// Makes the next unit begin another bundle.
-    pub(super) fn mark_full(&mut self) {
-        self.keys = self.keys.max(BUNDLE_KEYS);
+    /// Counts a block whose reply may be large. A bundle's replies share a buffer, which is freed only after the last.
+    pub(super) fn count_large_block(&mut self) {
+        self.keys += BUNDLE_KEYS / LARGE_BLOCKS_PER_BUNDLE;
     }
 
     pub(super) fn requests(&self, unit: &Unit) -> &[Request] {

@@ -265,8 +265,7 @@ impl Sequenced {
         let unit = Unit { socket: client.socket, sequence, kind, traits, commands: 0..0 };
         replies.add_request_bytes(bundle.add(unit, draft, commands));
         if kind == UnitKind::Block && draft.has_costly_command() && client.credit.grant.is_some() {
-            // Several large replies would share one buffer, which doubles and is freed only after the last.
-            bundle.mark_full();
+            bundle.count_large_block();
         }
     }
 }
