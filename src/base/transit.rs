@@ -249,8 +249,8 @@ pub(crate) fn may_allocate(bytes: usize) -> bool {
 /// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
 /// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
-    may_allocate(bytes)
-        && (bytes <= SMALL_BYTES / SMALL_SHARE_DIVISOR || !Headroom::now().is_fatal() || has_room_for(bytes))
+    let is_checked = bytes > SMALL_BYTES || bytes > SMALL_BYTES / SMALL_SHARE_DIVISOR && Headroom::now().is_fatal();
+    (!is_checked || has_room_for(bytes)) && !swarm::refuses_memory()
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.
