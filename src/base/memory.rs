@@ -407,6 +407,15 @@ pub fn release() {
     mi_collect(true);
 }
 
+/// Sets how long mimalloc keeps a free page for reuse, and returns the previous time.
+pub(super) fn replace_purge_delay_ms(delay_ms: c_long) -> c_long {
+    /// A value of `mi_option_t`.
+    const PURGE_DELAY: c_int = 15;
+    let previous_ms = mi_option_get(PURGE_DELAY);
+    mi_option_set(PURGE_DELAY, delay_ms);
+    previous_ms
+}
+
 /// Sets whether resident memory nears its bound. More pages then count as sparse, and a freed block of
 /// [`LARGE_BLOCK_BYTES`] is returned to the operating system at once, but for its first 4 KiB. Both cost CPU time.
 pub(crate) fn set_pressure(is_on: bool) {
@@ -488,6 +497,7 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
     fn mi_unsafe_heap_page_is_under_utilized(heap: *mut u8, block: *const u8, percent: usize) -> bool;
     fn mi_reserve_os_memory_ex(bytes: usize, commit: bool, large: bool, exclusive: bool, arena: *mut *mut u8) -> c_int;
+    safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
     fn mi_arena_area(arena: *mut u8, bytes: *mut usize) -> *mut u8;
     fn mi_malloc(bytes: usize) -> *mut u8;

@@ -1,20 +1,29 @@
 //! Measures resident memory, and runs the thread `memory`, which returns free pages to the operating system and reviews
 //! [huge pages](super::huge_pages) and the kernel's memory. Each can take milliseconds, for which no executor may stall.
 
+use std::ffi::c_long;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::{huge_pages, margin, memory, sys};
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for which [`note_shortage`] has an effect.
+const SHORTAGE_DURATION: Duration = Duration::from_secs(1);
 
 static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
 static IS_RELEASE_WANTED: AtomicBool = AtomicBool::new(false);
+static SHORTAGE: Mutex<Option<Shortage>> = Mutex::new(None);
+
+struct Shortage {
+    noted: Instant,
+    usual_purge_delay_ms: c_long,
+}
 
 /// The process's resident memory.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +71,32 @@ pub(crate) fn release_in_background() {
     }
 }
 
+/// Makes mimalloc return each page as it becomes free, for a while. A new page would otherwise take the place of a
+/// burst's freed buffers, and keep them resident however little it holds.
+///
+/// The first call releases the free pages on its own thread, because a burst would be over before `memory` had run.
+#[cold]
+pub(crate) fn note_shortage() {
+    let Ok(mut shortage) = SHORTAGE.try_lock() else { return };
+    let usual_purge_delay_ms = match &*shortage {
+        Some(earlier) => earlier.usual_purge_delay_ms,
+        None => {
+            // Without a delay, mimalloc does not look for the pages that were freed earlier.
+            memory::release();
+            memory::replace_purge_delay_ms(0)
+        }
+    };
+    *shortage = Some(Shortage { noted: Instant::now(), usual_purge_delay_ms });
+}
+
+fn review_shortage() {
+    if let Ok(mut shortage) = SHORTAGE.try_lock()
+        && let Some(ended) = shortage.take_if(|it| it.noted.elapsed() >= SHORTAGE_DURATION)
+    {
+        memory::replace_purge_delay_ms(ended.usual_purge_delay_ms);
+    }
+}
+
 fn run() {
     let mut reviewed = Instant::now();
     loop {
@@ -72,6 +107,7 @@ fn run() {
         if reviewed.elapsed() >= REVIEW_INTERVAL {
             huge_pages::review();
             margin::measure_kernel();
+            review_shortage();
             reviewed = Instant::now();
         }
     }

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use super::evicting::is_stalled;
 use super::intake::request_bytes;
 use super::memory::ClientMemory;
+use crate::base::resident;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Headroom;
 use crate::runtime::limits::FIRST_RECEIVE_BYTES;
@@ -307,6 +308,10 @@ impl ClientMemory {
 
     /// Queues a client for credit. The caller must keep it from doing the work meanwhile.
     pub(in crate::shard) fn await_credit(&mut self, env: &Env, socket: SocketId, need: Need, bytes: usize) {
+        // A reply's buffer passes through many sizes as it grows. A request's mostly becomes data.
+        if !matches!(need, Need::Input(_)) {
+            resident::note_shortage();
+        }
         self.queue_for(need).waiters.push_back(Waiter { socket, need, bytes, since_ms: env.now.steady_ms });
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
 
-use super::policy::{Leftover, Reading, Releases, Reuse, Settings};
+use super::policy::{Leftover, Reading, Releases, Reuse, Settings, is_critical};
 use crate::base::margin::Margin;
 use crate::base::resident::{self, Meter};
 use crate::base::{huge_pages, memory};
@@ -77,8 +77,11 @@ impl Gauge {
         let used = memory::used_bytes();
         let gap = resident.anonymous_bytes.saturating_sub(used + sampler.base_bytes);
         let margin = Margin::now();
-        let kept = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms).min(gap);
-        let resident = resident.total_bytes + margin.measured_kernel_bytes - kept;
+        let charged = resident.total_bytes + margin.measured_kernel_bytes;
+        let is_critical = is_critical(charged, gap, margin);
+        let reused = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms);
+        let kept = if is_critical { 0 } else { reused.min(gap) };
+        let resident = charged - kept;
         let reading = Reading {
             resident: resident - sampler.leftover.bytes(settings, resident, margin.limit),
             used,
@@ -88,8 +91,11 @@ impl Gauge {
         self.used.store(used, Ordering::Relaxed);
         self.gap.store(reading.gap, Ordering::Relaxed);
 
-        let is_under_pressure = settings.is_under_pressure(reading);
+        let is_under_pressure = is_critical || settings.is_under_pressure(reading);
         memory::set_pressure(is_under_pressure);
+        if is_critical {
+            resident::note_shortage();
+        }
         if is_under_pressure {
             huge_pages::suspend_until_used(reading.resident);
         }

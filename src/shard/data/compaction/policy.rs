@@ -1,6 +1,7 @@
 //! Decides when free pages are released, when a compaction pass starts, and how fast it runs. No I/O and no clock.
 
 use crate::base::cgroup;
+use crate::base::margin::Margin;
 use crate::config::Config;
 
 const MIB: usize = 1 << 20;
@@ -191,6 +192,11 @@ impl Settings {
         least
             + (gap_percent.saturating_sub(lower) * (most - least) as usize / upper.saturating_sub(lower).max(1)) as u32
     }
+}
+
+/// Returns whether the container is so full that the node cannot afford a gap, whatever its `maxmemory`.
+pub(super) fn is_critical(charged_bytes: usize, gap: usize, margin: Margin) -> bool {
+    charged_bytes > margin.max_data_bytes() && gap > margin.limit / REUSE_DIVISOR
 }
 
 fn worthwhile_bytes(reading: Reading) -> usize {
