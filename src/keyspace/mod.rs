@@ -64,6 +64,7 @@ pub(crate) use copies::{CopyReader, KeyCopy};
 pub use entry::compressed::CompressionTotals;
 pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub(crate) use eviction::MAX_SAMPLING_ROUNDS;
+pub(crate) use eviction::Victims;
 pub use eviction::{AdaptiveNode, Evicted, LogicalTime, Policy, PolicyKind, Sample};
 pub use expiry::{ExpireProgress, ExpiryMode};
 pub(crate) use export::Exported;

@@ -7,8 +7,12 @@
 //! - A command whose parts are saved neither removes the key nor changes its encoding. Any other takes a before-image.
 //! - No part of a key is saved after its before-image, so a rollback restores the images first.
 //! - The log holds at most [`MAX_UNDO_BYTES`].
+//! - A value whose parts are saved stays in memory, so a rollback does not depend on the SSD tier.
 
+use std::cell::RefCell;
 use std::ops::Range;
+
+use hashbrown::HashMap;
 
 use super::entry::Entry;
 use super::{KeyHash, Keyspace};
@@ -20,6 +24,16 @@ use crate::types::set::Set;
 /// The most that a script saves as parts of values: a few thousand elements. Beyond it the script takes before-images,
 /// whose cost its many writes share.
 pub const MAX_UNDO_BYTES: usize = 256 << 10;
+
+thread_local! {
+    /// On a node with a tier, the hashes of the keys in this shard's logs, and how often each was saved.
+    static PINNED: RefCell<HashMap<u64, usize>> = RefCell::default();
+}
+
+/// Returns whether a script may have to restore parts of a key's value.
+pub(super) fn needs_in_memory(hash: impl FnOnce() -> KeyHash) -> bool {
+    PINNED.with_borrow(|pinned| !pinned.is_empty() && pinned.contains_key(&hash().hash))
+}
 
 /// A range of [`UndoLog::bytes`].
 type Text = Range<usize>;
@@ -63,6 +77,14 @@ struct Step {
 pub(crate) struct UndoLog {
     steps: Vec<Step>,
     bytes: Vec<u8>,
+    /// This log's members of [`PINNED`].
+    pinned: Vec<u64>,
+}
+
+impl Drop for UndoLog {
+    fn drop(&mut self) {
+        self.clear();
+    }
 }
 
 impl UndoLog {
@@ -78,6 +100,9 @@ impl UndoLog {
         if !is_saved {
             self.steps.truncate(steps);
             self.bytes.truncate(bytes);
+        } else if crate::tier::get().is_some() {
+            PINNED.with_borrow_mut(|pinned| *pinned.entry(hash.hash).or_default() += 1);
+            self.pinned.push(hash.hash);
         }
         is_saved
     }
@@ -85,6 +110,12 @@ impl UndoLog {
     pub(crate) fn clear(&mut self) {
         self.steps.clear();
         self.bytes.clear();
+        for hash in self.pinned.drain(..) {
+            // The map is gone if the thread is exiting.
+            _ = PINNED.try_with(|pinned| {
+                pinned.borrow_mut().entry(hash).and_replace_entry_with(|_, count| (count > 1).then(|| count - 1));
+            });
+        }
     }
 
     /// Returns the slot of the key whose part was saved last.

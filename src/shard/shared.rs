@@ -205,6 +205,10 @@ pub(super) struct PerShard {
     pub clients: AtomicUsize,
     /// How many keys the shard can evict, and how cold they are.
     pub eviction: Report,
+    /// The report for eviction from the SSD tier's file.
+    pub file_eviction: Report,
+    /// The last round of the tier's reclaiming for which the shard has moved its values.
+    pub reclaimed_round: AtomicU64,
     /// Number of changes to the shard's data. May be slightly stale.
     pub changes: AtomicU64,
     /// When the shard last showed that it runs, by [`clock::lease_ms`]. 0 until it has started.

@@ -11,23 +11,21 @@ use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 
 pub const EXTENT_BYTES: usize = 512 << 10;
+/// A small file has smaller extents, down to this size, so that it has this many.
+const MIN_EXTENT_BYTES: usize = 64 << 10;
+const WANTED_EXTENTS: usize = 512;
 /// A stub has 32 bits for the number of its extent.
 const MAX_EXTENTS: usize = u32::MAX as usize;
-/// The fraction of the extents that only reclaiming may take, and their least number.
-const RESERVE_DIVISOR: usize = 32;
-const MIN_RESERVE: usize = 4;
-/// Space is reclaimed while fewer than this many reserves are free.
-const SCARCE_RESERVES: usize = 3;
-/// A pass over all keys is worthwhile once this fraction of the extents has become sparse.
-const PASS_DIVISOR: usize = 128;
-
-pub(super) fn extent_bytes() -> usize {
-    threshold!(EXTENT_BYTES).next_multiple_of(PAGE_BYTES)
-}
-
-pub(super) fn position_of(extent: u32) -> u64 {
-    u64::from(extent) * extent_bytes() as u64
-}
+/// One round of reclaiming fills at most this fraction of the extents.
+const ROUND_DIVISOR: usize = 64;
+/// Space is reclaimed while less than this many rounds' extents are free beyond the reserve.
+const SCARCE_ROUNDS: usize = 2;
+/// The reserve is at most this fraction of the extents, however many shards there are.
+const MAX_RESERVE_DIVISOR: usize = 4;
+/// A cache keeps its live bytes at this share of the file. The cost of reclaiming rises steeply above it.
+pub const LIVE_PERCENT: usize = 75;
+/// The share of the extents beside the reserve and the open ones. It is the lower limit for many shards on a small file.
+const USABLE_LIVE_PERCENT: usize = 82;
 
 pub(super) struct Buffer {
     pub bytes: Vec<u8>,
@@ -36,14 +34,12 @@ pub(super) struct Buffer {
 
 #[derive(Default)]
 pub(super) struct Extent {
-    /// A reference count: the length of each stub, and a whole extent until it is written.
+    /// A reference count: the size of the record of each stub, and a whole extent until it is written.
     weight: AtomicUsize,
     /// Counts the uses of this place.
     pub serial: AtomicU64,
-    /// Whether less than half is in use. Moving those records writes less than it frees.
-    pub is_sparse: AtomicBool,
-    /// Whether its records are being moved.
-    is_draining: AtomicBool,
+    /// Whether its records are to be moved.
+    pub is_draining: AtomicBool,
     /// Whether a record could not be read.
     pub is_damaged: AtomicBool,
     /// Whether a key still refers to such a record.
@@ -55,33 +51,48 @@ impl Extent {
     pub(super) fn buffer(&self) -> MutexGuard<'_, Option<Box<Buffer>>> {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    pub(super) fn weight(&self) -> usize {
+        self.weight.load(Relaxed)
+    }
 }
 
 pub(crate) struct Extents {
     all: Box<[Extent]>,
+    extent_bytes: usize,
     free: ArrayQueue<u32>,
-    /// How often an extent has become sparse.
-    sparse_count: AtomicUsize,
-    /// The number of draining extents, and how often that has changed.
-    draining: AtomicUsize,
-    drain_epoch: AtomicUsize,
+    /// The number of extents that packers are filling.
+    open: AtomicUsize,
     /// The number of extents with a loss.
     losses: AtomicUsize,
 }
 
 impl Extents {
     pub(super) fn new(size_bytes: u64) -> Extents {
-        let count = threshold!(MAX_EXTENTS).min(size_bytes as usize / extent_bytes()) as u32;
+        let fitting_bytes = (size_bytes as usize / WANTED_EXTENTS).max(MIN_EXTENT_BYTES);
+        let extent_bytes = threshold!(EXTENT_BYTES).next_multiple_of(PAGE_BYTES).min(1 << fitting_bytes.ilog2());
+        let count = threshold!(MAX_EXTENTS).min(size_bytes as usize / extent_bytes) as u32;
         let free = ArrayQueue::new(count as usize);
         (0..count).for_each(|number| _ = free.push(number));
-        Extents {
-            all: (0..count).map(|_| Extent::default()).collect(),
-            free,
-            sparse_count: 0.into(),
-            draining: 0.into(),
-            drain_epoch: 0.into(),
-            losses: 0.into(),
-        }
+        let all = (0..count).map(|_| Extent::default()).collect();
+        Extents { all, extent_bytes, free, open: 0.into(), losses: 0.into() }
+    }
+
+    pub(super) fn extent_bytes(&self) -> usize {
+        self.extent_bytes
+    }
+
+    /// Returns how many of these extents make up [`EXTENT_BYTES`].
+    pub(super) fn per_full_size(&self) -> usize {
+        threshold!(EXTENT_BYTES).div_ceil(self.extent_bytes)
+    }
+
+    pub(super) fn position_of(&self, number: u32) -> u64 {
+        u64::from(number) * self.extent_bytes as u64
+    }
+
+    pub(super) fn all(&self) -> &[Extent] {
+        &self.all
     }
 
     pub(super) fn get(&self, number: u32) -> &Extent {
@@ -91,18 +102,23 @@ impl Extents {
     /// Takes a free extent, and gives it an empty buffer until [`Extents::on_written`].
     pub(super) fn take(&self) -> Option<u32> {
         let number = self.free.pop()?;
-        let (extent, bytes) = (self.get(number), extent_bytes());
+        let (extent, bytes) = (self.get(number), self.extent_bytes);
         extent.weight.store(bytes, Relaxed);
         extent.serial.fetch_add(1, Relaxed);
-        extent.is_sparse.store(false, Relaxed);
+        extent.is_draining.store(false, Relaxed);
         extent.is_damaged.store(false, Relaxed);
         *extent.buffer() = Some(Box::new(Buffer { bytes: Vec::with_capacity(bytes), _transit: Transit::of(bytes) }));
+        self.open.fetch_add(1, Relaxed);
         Some(number)
+    }
+
+    pub(super) fn on_filled(&self) {
+        self.open.fetch_sub(1, Relaxed);
     }
 
     pub(super) fn on_written(&self, number: u32) {
         *self.get(number).buffer() = None;
-        self.release(number, extent_bytes());
+        self.release(number, self.extent_bytes);
     }
 
     pub(super) fn retain(&self, number: u32, weight: usize) {
@@ -111,30 +127,10 @@ impl Extents {
 
     pub(super) fn release(&self, number: u32, weight: usize) {
         let extent = self.get(number);
-        // This comes first, because the extent may be reused as soon as the reference is gone.
-        if extent.weight.load(Relaxed) - weight < extent_bytes() / 2 && !extent.is_sparse.swap(true, Relaxed) {
-            self.sparse_count.fetch_add(1, Relaxed);
-        }
         if extent.weight.fetch_sub(weight, AcqRel) == weight {
-            let was_draining = extent.is_draining.swap(false, Relaxed);
             self.set_loss(extent, false);
             _ = self.free.push(number);
-            if was_draining {
-                self.draining.fetch_sub(1, Relaxed);
-                self.drain_epoch.fetch_add(1, Relaxed);
-            }
         }
-    }
-
-    /// Returns whether the records of a sparse extent may move. Only as many extents drain as the reserve can take, or
-    /// it could run out before any is empty.
-    pub(super) fn try_drain(&self, number: u32) -> bool {
-        let is_draining = &self.get(number).is_draining;
-        if self.draining.load(Relaxed) < self.reserve().min(self.free.len()) && !is_draining.swap(true, Relaxed) {
-            self.draining.fetch_add(1, Relaxed);
-            self.drain_epoch.fetch_add(1, Relaxed);
-        }
-        is_draining.load(Relaxed)
     }
 
     pub(super) fn set_loss(&self, extent: &Extent, has_loss: bool) {
@@ -157,38 +153,45 @@ impl Extents {
         self.all.iter().take_while(|_| self.has_losses()).for_each(|extent| self.set_loss(extent, false));
     }
 
-    pub(crate) fn drain_epoch(&self) -> usize {
-        self.drain_epoch.load(Relaxed)
+    fn round_extents(&self) -> usize {
+        self.all.len().div_ceil(ROUND_DIVISOR)
     }
 
+    /// Returns the size of the free extents that a round of reclaiming may fill.
+    pub(super) fn round_bytes(&self) -> usize {
+        self.round_extents().min(self.free.len()) * self.extent_bytes
+    }
+
+    /// Returns the number of extents that only reclaiming may take. Each packer may need one for its first record.
     fn reserve(&self) -> usize {
-        MIN_RESERVE.max(self.all.len() / RESERVE_DIVISOR)
+        (self.round_extents() + self.open.load(Relaxed)).min(self.all.len() / MAX_RESERVE_DIVISOR)
     }
 
-    /// Returns whether further values may be spilled.
+    /// Returns the size of the longest value. It is no more than a round fills, because spilling needs that much room.
+    pub(super) fn max_value_bytes(&self) -> usize {
+        super::MAX_VALUE_BYTES.min(self.round_extents() * self.extent_bytes)
+    }
+
+    /// Returns whether a value of any length may be spilled.
     pub(crate) fn has_room(&self) -> bool {
-        self.free.len() > self.reserve()
+        self.free.len() > self.reserve() + self.max_value_bytes() / self.extent_bytes
     }
 
     pub(crate) fn is_scarce(&self) -> bool {
-        self.free.len() < SCARCE_RESERVES * self.reserve()
+        self.free.len() <= self.reserve() + SCARCE_ROUNDS * self.round_extents()
     }
 
-    /// Returns whether reclaiming has fallen behind.
-    pub(crate) fn is_nearly_full(&self) -> bool {
-        self.free.len() < (SCARCE_RESERVES - 1) * self.reserve()
-    }
-
-    /// Returns a number that grows whenever enough space is wasted for another pass of reclaiming.
-    pub(crate) fn waste_epoch(&self) -> usize {
-        self.sparse_count.load(Relaxed) / self.all.len().div_ceil(PASS_DIVISOR)
+    /// Returns the live bytes above which a cache evicts.
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        let usable = self.all.len().saturating_sub(self.reserve() + self.open.load(Relaxed));
+        (self.all.len() * LIVE_PERCENT).min(usable * USABLE_LIVE_PERCENT) * self.extent_bytes / 100
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        (self.all.len() * extent_bytes()) as u64
+        (self.all.len() * self.extent_bytes) as u64
     }
 
     pub(super) fn used_bytes(&self) -> u64 {
-        ((self.all.len() - self.free.len()) * extent_bytes()) as u64
+        ((self.all.len() - self.free.len()) * self.extent_bytes) as u64
     }
 }

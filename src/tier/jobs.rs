@@ -1,21 +1,20 @@
-//! The queue of jobs for the storage threads, and the health of writes.
+//! The queue of jobs for the storage threads, and the health of the disk.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use crossbeam_queue::SegQueue;
 use tracing::{info, warn};
 
-use super::extents::{extent_bytes, position_of};
 use super::opened;
 use super::reader::Read;
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 
-/// The full extents that may wait for the disk. Spilling pauses at this number.
+/// Spilling pauses while this many extents of the full size wait for the disk.
 pub const MAX_UNWRITTEN_EXTENTS: usize = 16;
-/// A disk that finishes no write for this long counts as failing, so that writers stop waiting for it.
+/// A disk that finishes none of its writes, or none of its reads, for this long counts as failing, so that writers stop waiting for it.
 pub const WRITE_STALL_MS: u64 = 5000;
 
 pub(crate) enum Job {
@@ -23,13 +22,40 @@ pub(crate) enum Job {
     Write(Write),
 }
 
+/// The unfinished jobs of one kind.
+#[derive(Default)]
+struct Pending {
+    count: AtomicUsize,
+    /// When one was last finished, or begun on an idle disk.
+    progress_ms: AtomicU64,
+}
+
+impl Pending {
+    fn begin(&self, now_ms: u64) {
+        if self.count.load(Relaxed) == 0 {
+            self.progress_ms.store(now_ms, Relaxed);
+        }
+        self.count.fetch_add(1, Release);
+    }
+
+    fn finish(&self, now_ms: u64) {
+        self.progress_ms.store(now_ms, Relaxed);
+        self.count.fetch_sub(1, Relaxed);
+    }
+
+    fn waits_since_ms(&self) -> Option<u64> {
+        (self.count.load(Acquire) > 0).then(|| self.progress_ms.load(Relaxed))
+    }
+}
+
 /// The senders limit the number of jobs.
 pub(crate) struct Queue {
     sender: flume::Sender<Job>,
     pub jobs: flume::Receiver<Job>,
-    unwritten: AtomicUsize,
-    /// When a write last ended, or began on an idle disk.
-    progress_ms: AtomicU64,
+    reads: Pending,
+    /// A write stays pending until it has succeeded.
+    writes: Pending,
+    was_stalled: AtomicBool,
     /// The number of unwritten extents whose write has failed, and those of them that await another attempt.
     failed: AtomicUsize,
     retries: SegQueue<Write>,
@@ -38,33 +64,66 @@ pub(crate) struct Queue {
 impl Queue {
     pub(super) fn new() -> Queue {
         let (sender, jobs) = flume::unbounded();
-        Queue { sender, jobs, unwritten: 0.into(), progress_ms: 0.into(), failed: 0.into(), retries: SegQueue::new() }
+        Queue {
+            sender,
+            jobs,
+            reads: Pending::default(),
+            writes: Pending::default(),
+            was_stalled: false.into(),
+            failed: 0.into(),
+            retries: SegQueue::new(),
+        }
     }
 
-    pub(super) fn submit(&self, job: Job) {
+    fn submit(&self, job: Job) {
         // The queue has a receiver itself, so this cannot fail.
         _ = self.sender.send(job);
     }
 
+    pub(super) fn read(&self, read: Read) {
+        self.reads.begin(clock::steady_ms());
+        self.submit(Job::Read(read));
+    }
+
+    pub(super) fn on_read(&self) {
+        self.reads.finish(clock::steady_ms());
+    }
+
     pub(super) fn write(&self, extent: u32) {
-        if self.unwritten.load(Relaxed) == 0 {
-            self.progress_ms.store(clock::steady_ms(), Relaxed);
-        }
-        self.unwritten.fetch_add(1, Relaxed);
+        self.writes.begin(clock::steady_ms());
         self.submit(Job::Write(Write { extent, has_failed: false }));
     }
 
-    pub(crate) fn retry_one_write(&self) {
-        self.retries.pop().into_iter().for_each(|write| self.submit(Job::Write(write)));
+    /// The periodic work: repeats one failed write, and logs the start and the end of a stall.
+    pub(crate) fn maintain(&self, now_ms: u64) {
+        if let Some(write) = self.retries.pop() {
+            self.submit(Job::Write(write));
+        }
+        let is_stalled = self.is_stalled(now_ms);
+        match (self.was_stalled.swap(is_stalled, Relaxed), is_stalled) {
+            (false, true) => warn!("The disk of 'tier-dir' has stalled. Values stay in memory meanwhile."),
+            (true, false) => info!("The disk of 'tier-dir' responds again."),
+            (false, false) | (true, true) => {}
+        }
     }
 
     pub(crate) fn takes_writes(&self) -> bool {
-        self.unwritten.load(Relaxed) < threshold!(MAX_UNWRITTEN_EXTENTS) && self.failed.load(Relaxed) == 0
+        self.writes.count.load(Relaxed) < threshold!(MAX_UNWRITTEN_EXTENTS) * opened().extents.per_full_size()
+            && self.failed.load(Relaxed) == 0
+    }
+
+    /// Returns for how long the reads or the writes have made no progress, if there are any.
+    pub(crate) fn waited_ms(&self, now_ms: u64) -> Option<u64> {
+        let since_ms = [&self.reads, &self.writes].into_iter().filter_map(Pending::waits_since_ms).min()?;
+        Some(now_ms.saturating_sub(since_ms))
+    }
+
+    fn is_stalled(&self, now_ms: u64) -> bool {
+        self.waited_ms(now_ms).is_some_and(|waited_ms| waited_ms > WRITE_STALL_MS)
     }
 
     pub(crate) fn is_failing(&self, now_ms: u64) -> bool {
-        let is_stalled = self.unwritten.load(Relaxed) > 0 && now_ms > self.progress_ms.load(Relaxed) + WRITE_STALL_MS;
-        is_stalled || self.failed.load(Relaxed) > 0
+        self.is_stalled(now_ms) || self.failed.load(Relaxed) > 0
     }
 }
 
@@ -76,11 +135,11 @@ pub(crate) struct Write {
 
 impl Write {
     pub(crate) fn position(&self) -> u64 {
-        position_of(self.extent)
+        opened().extents.position_of(self.extent)
     }
 
     pub(crate) fn len(&self) -> usize {
-        extent_bytes()
+        opened().extents.extent_bytes()
     }
 
     pub(crate) fn copy_to(&self, out: &mut [u8]) {
@@ -93,7 +152,6 @@ impl Write {
 
     pub(crate) fn finish(self, result: io::Result<()>) {
         let (tier, queue) = (opened(), &opened().queue);
-        queue.progress_ms.store(clock::steady_ms(), Relaxed);
         if let Err(error) = result.and_then(|()| tier.faults.check_write()) {
             rare_path!("a write to the tier fails");
             tier.stats.write_errors.fetch_add(1, Relaxed);
@@ -104,7 +162,7 @@ impl Write {
         }
         tier.stats.written_bytes.fetch_add(self.len() as u64, Relaxed);
         tier.extents.on_written(self.extent);
-        queue.unwritten.fetch_sub(1, Relaxed);
+        queue.writes.finish(clock::steady_ms());
         if self.has_failed && queue.failed.fetch_sub(1, Relaxed) == 1 {
             info!("Writing {} works again.", tier.file.path().display());
         }

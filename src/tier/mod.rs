@@ -1,8 +1,8 @@
 //! The SSD tier's storage: one scratch file for the node's cold values, without syncs or recovery.
 //!
-//! The file consists of *extents*, each written once as a whole. A [`Packer`] appends a value to an extent as a
-//! *record*, and returns its [`Stub`]. A [`Reader`] fetches records in the background. Both queue [`Job`]s, which
-//! `runtime/storage.rs` runs.
+//! The file consists of *extents*, each written once as a whole. A [`Packer`] appends a value to them as one or more
+//! *records*, and returns its [`Stub`]. A [`Reader`] fetches records in the background. Both queue [`Job`]s, which
+//! `runtime/storage.rs` runs. `reclaiming.rs` chooses the extents to empty.
 //!
 //! Invariants
 //! - An extent is reused only after its last stub has been dropped, so a stub always names the same bytes.
@@ -16,16 +16,20 @@ mod faults;
 mod file;
 mod jobs;
 mod reader;
+mod reclaiming;
 mod record;
 mod stats;
+#[expect(unsafe_code)]
+mod stub;
 
+use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-pub use extents::EXTENT_BYTES;
 use extents::Extents;
+pub use extents::{EXTENT_BYTES, LIVE_PERCENT};
 use faults::Faults;
 use file::TierFile;
 pub(crate) use jobs::Job;
@@ -33,11 +37,21 @@ use jobs::Queue;
 pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};
 pub use reader::MAX_FETCHING_BYTES;
 pub(crate) use reader::{Reader, Values};
-pub use record::{MAX_VALUE_DIVISOR, MIN_COLD_BYTES};
-pub(crate) use record::{Packer, Stub, UNREADABLE, Unreadable, accepts_length, max_value_bytes};
+pub use reclaiming::MAX_DRAINED_PERCENT;
+use reclaiming::Rounds;
+pub use record::{MAX_VALUE_BYTES, MIN_COLD_BYTES};
+pub(crate) use record::{Packer, UNREADABLE, Unreadable, accepts_length};
 use stats::Stats;
+pub(crate) use stub::Stub;
 
-use crate::base::memory;
+use crate::base::margin::Margin;
+use crate::base::{clock, memory};
+pub use crate::types::cold::MAX_COLD_FIELDS;
+
+#[deprecated(note = "a value may span extents; use `MAX_VALUE_BYTES`")]
+pub const MAX_VALUE_DIVISOR: usize = 4;
+/// The least time between two lines of the log about failed reads.
+const READ_ERROR_LOG_MS: u64 = 10_000;
 
 pub const MIN_SIZE_BYTES: u64 = 16 << 20;
 
@@ -46,6 +60,7 @@ static TIER: OnceLock<Tier> = OnceLock::new();
 pub(crate) struct Tier {
     pub file: TierFile,
     pub extents: Extents,
+    pub rounds: Rounds,
     pub queue: Queue,
     pub faults: Faults,
     stats: Stats,
@@ -53,6 +68,7 @@ pub(crate) struct Tier {
     spillers: AtomicUsize,
     /// The most data that the node keeps in memory.
     limit_bytes: AtomicUsize,
+    next_read_error_ms: AtomicU64,
 }
 
 /// Finds what would stop [`open`], as far as that is possible without creating the file.
@@ -70,11 +86,13 @@ pub(crate) fn open(dir: &Path, size_bytes: u64) -> Result<&'static Tier, String>
     Ok(TIER.get_or_init(|| Tier {
         file,
         extents: Extents::new(size_bytes),
+        rounds: Rounds::default(),
         queue: Queue::new(),
         faults: Faults::default(),
         stats: Stats::default(),
         spillers: AtomicUsize::new(0),
         limit_bytes: AtomicUsize::new(usize::MAX),
+        next_read_error_ms: AtomicU64::new(0),
     }))
 }
 
@@ -87,10 +105,14 @@ fn opened() -> &'static Tier {
     get().expect("stubs and jobs exist only with a tier")
 }
 
-/// Returns whether a load or a primary's stream must wait for spilling.
+/// Returns whether a load or a primary's stream must wait for spilling. It waits for a failing disk only once the
+/// container or machine is nearly full.
 #[inline]
 pub(crate) fn is_behind() -> bool {
-    get().is_some_and(|tier| tier.has_spillers() && tier.is_above_limit())
+    let is_in_danger = || memory::data_bytes() > Margin::now().safe_data_bytes();
+    get().is_some_and(|tier| {
+        (tier.has_spillers() || tier.queue.is_failing(clock::steady_ms()) && is_in_danger()) && tier.is_above_limit()
+    })
 }
 
 /// Returns the size of the cold values.
@@ -104,6 +126,27 @@ pub(crate) fn has_lost_values() -> bool {
 }
 
 impl Tier {
+    /// Returns whether the file has no room, and reclaiming finds none.
+    pub(crate) fn is_full(&self) -> bool {
+        self.rounds.is_futile() && !self.extents.has_room()
+    }
+
+    /// Returns whether the file takes values now or soon.
+    pub(crate) fn can_spill(&self, now_ms: u64) -> bool {
+        !self.is_full() && !self.queue.is_failing(now_ms)
+    }
+
+    /// Returns the result of a read, which is empty after an error.
+    fn bytes_of_read(&self, result: io::Result<Vec<u8>>, is_retry: bool) -> Vec<u8> {
+        if let Err(error) = &result
+            && clock::steady_ms() >= self.next_read_error_ms.load(Relaxed)
+        {
+            self.next_read_error_ms.store(clock::steady_ms() + READ_ERROR_LOG_MS, Relaxed);
+            tracing::warn!("Reading {} has failed: {error}.", self.file.path().display());
+        }
+        self.faults.spoil(result.unwrap_or_default(), is_retry)
+    }
+
     pub(crate) fn is_above_limit(&self) -> bool {
         memory::data_bytes() > self.limit_bytes.load(Relaxed)
     }

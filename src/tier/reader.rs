@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use crossbeam_queue::SegQueue;
 use slab::Slab;
 
-use super::{Job, Stub, Unreadable, opened};
+use super::record::Record;
+use super::{Stub, Unreadable, opened};
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
@@ -18,7 +19,7 @@ use crate::base::transit::{Transit, capacity_of};
 /// The values that a shard fetches at once. Further fetches wait in their order.
 pub const MAX_FETCHING_BYTES: usize = 4 << 20;
 const MAX_RUN_BYTES: u64 = 256 << 10;
-/// A run includes a gap of up to this many times the next value's length.
+/// A run includes a gap of up to this many times the next record's length.
 const MAX_GAP_FACTOR: usize = 3;
 
 /// The result of a fetch, in the order of its stubs.
@@ -63,21 +64,44 @@ impl Values {
         self.found.iter().filter(|(_, start)| start.is_none()).for_each(|(stub, _)| _ = stub.report_damage());
     }
 
+    /// Allocates the values, and copies the records that are still in memory. Returns the others, by position.
+    fn begin(&mut self) -> Vec<Wanted> {
+        self.bytes = vec![0; self.total_bytes()];
+        self.transit.cover([self.bytes.capacity(), capacity_of(&self.found)]);
+        let mut wanted = Vec::new();
+        let mut start = 0;
+        for (index, (stub, value_start)) in self.found.iter_mut().enumerate() {
+            *value_start = Some(start);
+            for record in stub.records() {
+                let place = &mut self.bytes[start..][..record.len];
+                if record.with_unwritten(|content| place.copy_from_slice(content)).is_none() {
+                    wanted.push(Wanted { record, stub: index, start });
+                }
+                start += record.len;
+            }
+        }
+        wanted.sort_unstable_by_key(|it| (it.record.extent, it.record.offset));
+        wanted
+    }
+
     fn total_bytes(&self) -> usize {
         self.found.iter().map(|(stub, _)| stub.len()).sum()
     }
 }
 
-fn append(bytes: &mut Vec<u8>, value: &[u8]) -> usize {
-    bytes.extend_from_slice(value);
-    bytes.len() - value.len()
+/// A record that needs the disk.
+#[derive(Clone, Copy)]
+struct Wanted {
+    record: Record,
+    /// The index of its stub, and the place of its content in [`Values::bytes`].
+    stub: usize,
+    start: usize,
 }
 
 struct Fetch<T> {
     purpose: T,
     values: Values,
-    /// The indices of the stubs that need the disk, by position.
-    order: Vec<usize>,
+    order: Vec<Wanted>,
     pending_runs: usize,
 }
 
@@ -107,7 +131,8 @@ impl Read {
     }
 
     pub(crate) fn finish(self, result: io::Result<Vec<u8>>) {
-        let bytes = opened().faults.spoil(result.unwrap_or_default(), self.run.is_retry);
+        opened().queue.on_read();
+        let bytes = opened().bytes_of_read(result, self.run.is_retry);
         let transit = Transit::of(bytes.capacity());
         self.inbox.results.push((self.run, bytes, transit));
         if !self.inbox.is_woken.swap(true, SeqCst) {
@@ -138,6 +163,10 @@ impl<T> Reader<T> {
         self.start_waiting();
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running.is_empty()
+    }
+
     pub(crate) fn next_done(&mut self) -> Option<(T, Values)> {
         if self.inbox.is_woken.swap(false, SeqCst) {
             while let Some((run, bytes, _transit)) = self.inbox.results.pop() {
@@ -155,13 +184,7 @@ impl<T> Reader<T> {
             && let Some((purpose, mut values)) = self.waiting.pop_front()
         {
             self.running_bytes += values.total_bytes();
-            values.bytes.reserve_exact(values.total_bytes());
-            values.transit.cover([values.bytes.capacity(), capacity_of(&values.found)]);
-            for (stub, start) in &mut values.found {
-                *start = stub.with_unwritten(|value| append(&mut values.bytes, value));
-            }
-            let mut order: Vec<usize> = (0..values.found.len()).filter(|at| values.found[*at].1.is_none()).collect();
-            order.sort_unstable_by_key(|at| values.found[*at].0.range().start);
+            let order = values.begin();
             let count = order.len();
             let (fetch, mut next) = (self.running.insert(Fetch { purpose, values, order, pending_runs: 0 }), 0);
             while next < count {
@@ -176,32 +199,37 @@ impl<T> Reader<T> {
 
     /// Reads the longest run at the start of `candidates`, and returns its end.
     fn submit_run(&mut self, fetch: usize, candidates: Range<usize>, is_retry: bool) -> usize {
-        let Fetch { values, order, pending_runs, .. } = &mut self.running[fetch];
-        let stub_at = |member: usize| &values.found[order[member]].0;
-        let (mut members, mut range) = (candidates.start..candidates.start + 1, stub_at(candidates.start).range());
-        for stub in (members.end..candidates.end).map(stub_at) {
-            let next = stub.range();
-            if next.start > range.end + (MAX_GAP_FACTOR * stub.len()) as u64 || next.end > range.start + MAX_RUN_BYTES {
+        let Fetch { order, pending_runs, .. } = &mut self.running[fetch];
+        let mut members = candidates.start..candidates.start + 1;
+        let mut range = order[candidates.start].record.range();
+        for Wanted { record, .. } in &order[members.end..candidates.end] {
+            let next = record.range();
+            if next.start > range.end + (MAX_GAP_FACTOR * record.len) as u64 || next.end > range.start + MAX_RUN_BYTES {
                 break;
             }
             (members.end, range.end) = (members.end + 1, next.end);
         }
         *pending_runs += 1;
         let (end, run) = (members.end, Run { fetch, members, range, is_retry, began_us: clock::steady_us() });
-        opened().queue.submit(Job::Read(Read { run, inbox: self.inbox.clone() }));
+        opened().queue.read(Read { run, inbox: self.inbox.clone() });
         end
     }
 
-    /// Takes a run's values. Each that is missing or damaged gets a second read of its own.
+    /// Takes a run's records. Each that is missing or damaged gets a second read of its own.
     fn on_read(&mut self, run: &Run, bytes: &[u8]) {
         let mut is_sound = true;
         for member in run.members.clone() {
             let Fetch { values, order, .. } = &mut self.running[run.fetch];
-            let (stub, start) = &mut values.found[order[member]];
-            let record = bytes.get((stub.range().start - run.range.start) as usize..).unwrap_or_default();
-            *start = stub.value_in(record).map(|value| append(&mut values.bytes, value));
-            is_sound &= start.is_some();
-            if start.is_none() && !run.is_retry {
+            let Wanted { record, stub, start } = order[member];
+            let rest = bytes.get((record.range().start - run.range.start) as usize..).unwrap_or_default();
+            if let Some(content) = record.content_in(rest) {
+                values.bytes[start..][..record.len].copy_from_slice(content);
+                continue;
+            }
+            is_sound = false;
+            if run.is_retry {
+                values.found[stub].1 = None;
+            } else {
                 rare_path!("a read of the tier is repeated");
                 self.submit_run(run.fetch, member..member + 1, true);
             }

@@ -1,18 +1,22 @@
-//! Records, each a value followed by its checksum, and the stubs that refer to them.
+//! Records, each some bytes of a value followed by their checksum, and the packer that writes them.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::extents::{Extent, extent_bytes, position_of};
-use super::opened;
+use smallvec::SmallVec;
+
+use super::extents::Extent;
+use super::{Stub, opened};
 use crate::base::checksum::StreamDigest;
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 
 /// A shorter value would save too little beside its key and stub.
 pub const MIN_COLD_BYTES: usize = 512;
-/// A value takes at most this fraction of an extent, so that a full extent is never sparse.
-pub const MAX_VALUE_DIVISOR: usize = 4;
+/// A value is copied in one step, and is in memory as a whole while it is read.
+pub const MAX_VALUE_BYTES: usize = 4 << 20;
+/// A value is split rather than leave more than this fraction of an extent unused.
+const MAX_WASTE_DIVISOR: usize = 32;
 const CHECKSUM_BYTES: usize = size_of::<u64>();
 
 /// The error reply for an [`Unreadable`] value.
@@ -20,128 +24,72 @@ pub(crate) const UNREADABLE: &str = "IOERR The value cannot be read from the SSD
 
 #[inline]
 pub(crate) fn accepts_length(len: usize) -> bool {
-    (threshold!(MIN_COLD_BYTES)..=max_value_bytes()).contains(&len)
-}
-
-pub(crate) fn max_value_bytes() -> usize {
-    extent_bytes() / MAX_VALUE_DIVISOR
+    len >= threshold!(MIN_COLD_BYTES) && len <= opened().extents.max_value_bytes()
 }
 
 /// Error: two reads of a record have failed or returned damaged bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unreadable;
 
-/// A counted reference to a record. It needs no alignment, so an entry stores it without padding.
-#[derive(Debug, PartialEq, Eq)]
-#[repr(C, packed)]
-pub struct Stub {
-    extent: u32,
-    offset: u32,
-    /// The length of the value, and its label in the lowest byte.
-    len_and_label: u32,
+/// The place of a record. It is valid while a stub refers to it.
+#[derive(Clone, Copy)]
+pub(super) struct Record {
+    pub extent: u32,
+    pub offset: u32,
+    /// The length without the checksum.
+    pub len: usize,
 }
 
-impl Stub {
-    fn new(extent: u32, offset: u32, len: usize, label: u8) -> Stub {
-        opened().extents.retain(extent, len);
-        Stub { extent, offset, len_and_label: (len as u32) << u8::BITS | u32::from(label) }
+impl Record {
+    pub(super) fn size_bytes(self) -> usize {
+        self.len + CHECKSUM_BYTES
     }
 
-    /// Returns the length of the value.
-    pub(crate) fn len(&self) -> usize {
-        (self.len_and_label >> u8::BITS) as usize
+    pub(super) fn extent(self) -> &'static Extent {
+        opened().extents.get(self.extent)
     }
 
-    /// Returns the byte that was passed to [`Packer::pack`].
-    pub(crate) fn label(&self) -> u8 {
-        self.len_and_label as u8
+    /// Returns the record's place in the file.
+    pub(super) fn range(self) -> Range<u64> {
+        let start = opened().extents.position_of(self.extent) + u64::from(self.offset);
+        start..start + self.size_bytes() as u64
     }
 
-    pub(crate) fn is_in_sparse_extent(&self) -> bool {
-        self.extent().is_sparse.load(Relaxed)
-    }
-
-    pub(crate) fn try_drain_extent(&self) -> bool {
-        opened().extents.try_drain(self.extent)
-    }
-
-    pub(crate) fn is_in_damaged_extent(&self) -> bool {
-        self.extent().is_damaged.load(Relaxed)
-    }
-
-    /// Reads the value, and blocks the thread meanwhile.
-    #[cold]
-    pub(crate) fn read(&self) -> Result<Vec<u8>, Unreadable> {
-        if let Some(value) = self.with_unwritten(<[u8]>::to_vec) {
-            return Ok(value);
+    /// Appends the content to `out`, and blocks the thread meanwhile. Returns whether it was readable.
+    pub(super) fn read_into(self, out: &mut Vec<u8>) -> bool {
+        if self.with_unwritten(|content| out.extend_from_slice(content)).is_some() {
+            return true;
         }
         rare_path!("a shard waits for the tier");
         let tier = opened();
         tier.stats.blocking_reads.fetch_add(1, Relaxed);
-        for is_retry in [false, true] {
+        [false, true].into_iter().any(|is_retry| {
             let began_us = clock::steady_us();
             std::thread::sleep(tier.faults.delay());
-            let mut record = tier.faults.spoil(tier.file.read(&self.range()).unwrap_or_default(), is_retry);
-            let is_sound = self.value_in(&record).is_some();
-            tier.stats.count_read(record.len(), began_us, is_sound);
-            if is_sound {
-                record.truncate(self.len());
-                return Ok(record);
-            }
-        }
-        Err(self.report_damage())
+            let bytes = tier.bytes_of_read(tier.file.read(&self.range()), is_retry);
+            let content = self.content_in(&bytes);
+            tier.stats.count_read(bytes.len(), began_us, content.is_some());
+            out.extend_from_slice(content.unwrap_or_default());
+            content.is_some()
+        })
     }
 
-    /// Records that the node keeps the key of this unreadable value.
-    pub(crate) fn report_loss(&self) {
-        opened().extents.set_loss(self.extent(), true);
+    /// Calls `read` with the content if the file does not have it yet.
+    pub(super) fn with_unwritten<R>(self, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.extent().buffer().as_ref().map(|buffer| read(&buffer.bytes[self.offset as usize..][..self.len]))
     }
 
-    pub(super) fn report_damage(&self) -> Unreadable {
-        self.extent().is_damaged.store(true, Relaxed);
-        opened().stats.unreadable.fetch_add(1, Relaxed);
-        Unreadable
+    /// Returns the content if `bytes` begin with this record.
+    pub(super) fn content_in(self, bytes: &[u8]) -> Option<&[u8]> {
+        let (content, rest) = bytes.split_at_checked(self.len)?;
+        rest.starts_with(&self.checksum(content)).then_some(content)
     }
 
-    /// Returns the record's place in the file.
-    pub(super) fn range(&self) -> Range<u64> {
-        let start = position_of(self.extent) + u64::from(self.offset);
-        start..start + (self.len() + CHECKSUM_BYTES) as u64
-    }
-
-    /// Calls `read` with the value if the file does not have it yet.
-    pub(super) fn with_unwritten<R>(&self, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        self.extent().buffer().as_ref().map(|buffer| read(&buffer.bytes[self.offset as usize..][..self.len()]))
-    }
-
-    /// Returns the value if `bytes` begin with this record.
-    pub(super) fn value_in<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
-        let (value, rest) = bytes.split_at_checked(self.len())?;
-        rest.starts_with(&self.checksum(value)).then_some(value)
-    }
-
-    fn checksum(&self, value: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    fn checksum(self, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
         let mut digest = StreamDigest::default();
         digest.write([self.extent().serial.load(Relaxed), self.range().start].map(u64::to_le_bytes).as_flattened());
-        digest.write(value);
+        digest.write(content);
         digest.sum64().to_le_bytes()
-    }
-
-    fn extent(&self) -> &'static Extent {
-        opened().extents.get(self.extent)
-    }
-}
-
-impl Clone for Stub {
-    fn clone(&self) -> Stub {
-        Stub::new(self.extent, self.offset, self.len(), self.label())
-    }
-}
-
-impl Drop for Stub {
-    #[inline(never)]
-    fn drop(&mut self) {
-        opened().extents.release(self.extent, self.len());
     }
 }
 
@@ -153,19 +101,35 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    /// Adds a value whose length is [accepted](accepts_length). Returns `None` if no extent is free.
-    pub(crate) fn pack(&mut self, value: &[u8], label: u8) -> Option<Stub> {
+    /// Adds a value of 1 to [`MAX_VALUE_BYTES`] bytes. Returns `None` if too few extents are free.
+    pub(crate) fn pack(&mut self, mut value: &[u8], label: u8) -> Option<Stub> {
+        let mut parts = SmallVec::<[Stub; 1]>::new();
+        while !value.is_empty() {
+            let record = self.append(value)?;
+            parts.push(Stub::of_record(record, label));
+            value = &value[record.len..];
+        }
+        Some(Stub::join(parts))
+    }
+
+    /// Writes a record with as much of `value` as fits into one extent.
+    fn append(&mut self, value: &[u8]) -> Option<Record> {
         let tier = opened();
-        if let Some((full, _)) = self.open.take_if(|(_, len)| *len + value.len() + CHECKSUM_BYTES > extent_bytes()) {
+        let extent_bytes = tier.extents.extent_bytes();
+        let least_bytes = value.len().min(extent_bytes / MAX_WASTE_DIVISOR) + CHECKSUM_BYTES;
+        if let Some((full, _)) = self.open.take_if(|(_, len)| *len + least_bytes > extent_bytes) {
+            tier.extents.on_filled();
             tier.queue.write(full);
         }
         let (extent, offset) = self.open.or_else(|| Some((tier.extents.take()?, 0)))?;
-        let stub = Stub::new(extent, offset as u32, value.len(), label);
-        let mut buffer = stub.extent().buffer();
+        let content = &value[..value.len().min(extent_bytes - offset - CHECKSUM_BYTES)];
+        let record = Record { extent, offset: offset as u32, len: content.len() };
+        let checksum = record.checksum(content);
+        let mut buffer = record.extent().buffer();
         let bytes = &mut buffer.as_mut()?.bytes;
-        bytes.extend_from_slice(value);
-        bytes.extend_from_slice(&stub.checksum(value));
+        bytes.extend_from_slice(content);
+        bytes.extend_from_slice(&checksum);
         self.open = Some((extent, bytes.len()));
-        Some(stub)
+        Some(record)
     }
 }

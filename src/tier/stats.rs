@@ -6,11 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::{Stub, Tier, opened};
 use crate::base::clock;
 
+/// About the memory of a cold key beside its name.
+const STUB_BYTES: u64 = 40;
+
 #[derive(Default)]
 #[repr(align(128))]
 pub(super) struct Stats {
     values: AtomicU64,
     value_bytes: AtomicU64,
+    key_bytes: AtomicU64,
     hits: AtomicU64,
     spilled_bytes: AtomicU64,
     reads: AtomicU64,
@@ -34,7 +38,8 @@ impl Stats {
 
 impl Stub {
     /// Records that an entry takes this stub (1) or gives it up (-1).
-    pub(crate) fn count_entry(&self, sign: i64) {
+    pub(crate) fn count_entry(&self, sign: i64, key: &[u8]) {
+        opened().stats.key_bytes.fetch_add((sign * key.len() as i64) as u64, Relaxed);
         opened().stats.values.fetch_add(sign as u64, Relaxed);
         opened().stats.value_bytes.fetch_add((sign * self.len() as i64) as u64, Relaxed);
     }
@@ -49,7 +54,12 @@ impl Tier {
         self.stats.spilled_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(super) fn value_bytes(&self) -> usize {
+    /// Returns about the memory that the cold keys take.
+    pub(crate) fn stub_bytes(&self) -> usize {
+        (self.stats.values.load(Relaxed) * STUB_BYTES + self.stats.key_bytes.load(Relaxed)) as usize
+    }
+
+    pub(crate) fn value_bytes(&self) -> usize {
         self.stats.value_bytes.load(Relaxed) as usize
     }
 
@@ -63,7 +73,7 @@ impl Tier {
         let states = [
             ("size_bytes", self.extents.size_bytes()),
             ("used_bytes", self.extents.used_bytes()),
-            ("full", (!self.extents.has_room()).into()),
+            ("full", self.is_full().into()),
             ("failing", self.queue.is_failing(clock::steady_ms()).into()),
         ];
         let counters = [

@@ -1,22 +1,54 @@
-//! The types of values in the SSD tier. A stub's label keeps what TYPE and `INFO keysizes` need to know.
+//! The types of values in the SSD tier. A stub's label keeps what TYPE, OBJECT ENCODING and `INFO keysizes` need to know.
+//!
+//! A hash is stored in its compact encoding, also if it is a table in memory.
 
-use super::Kind;
-use super::hash::compact;
+use super::hash::{Hash, compact};
 use super::value::{StrRef, Value, ValueRef};
-use crate::tier::Stub;
+use super::{Kind, Object};
+use crate::tier::{Packer, Stub};
 
-pub(crate) const STRING_LABEL: u8 = 0;
+const STRING_LABEL: u8 = 0;
 const JSON_LABEL: u8 = 1;
-/// The binary logarithm of the number of fields is added to this.
+/// The binary logarithm of the number of fields is added to these.
 const HASH_LABEL: u8 = 2;
+const HASH_TABLE_LABEL: u8 = 128;
+/// Each read of a cold table builds it anew, which takes about half a millisecond at this size.
+pub const MAX_COLD_FIELDS: usize = 4096;
 
-/// Returns whether a packed collection may be cold. Fields with an expiry must be found without the disk.
-pub(crate) fn accepts_packed(kind: Kind, bytes: &[u8]) -> bool {
-    kind == Kind::Json || kind == Kind::Hash && !compact::keeps_expiries(bytes)
-}
+impl ValueRef<'_> {
+    /// Returns at least the length that the value would have in the tier, if its type may be cold. Fields with an expiry
+    /// must be found without the disk.
+    #[inline]
+    pub(crate) fn cold_len(self, takes_collections: bool) -> Option<usize> {
+        match self {
+            ValueRef::Str(StrRef::Inline(text)) => Some(text.len()),
+            ValueRef::Str(StrRef::Shared(text)) => Some(text.len()),
+            ValueRef::Compressed(text) => Some(text.plain_len()),
+            _ if !takes_collections => None,
+            ValueRef::Packed(Kind::Json, bytes) => Some(bytes.len()),
+            ValueRef::Packed(Kind::Hash, bytes) => (!compact::keeps_expiries(bytes)).then_some(bytes.len()),
+            ValueRef::Object(Object::Hash(hash)) => {
+                (hash.len() <= MAX_COLD_FIELDS && hash.expiring_len() == 0).then(|| hash.heap_bytes())
+            }
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+        }
+    }
 
-pub(crate) fn label_of_packed(kind: Kind, bytes: &[u8]) -> u8 {
-    if kind == Kind::Json { JSON_LABEL } else { HASH_LABEL + compact::len(bytes).max(1).ilog2() as u8 }
+    /// Copies a value that has a [cold length](ValueRef::cold_len) to the tier, if that has room.
+    pub(crate) fn pack(self, packer: &mut Packer) -> Option<Stub> {
+        let power = |fields: usize| fields.max(1).ilog2() as u8;
+        match self {
+            ValueRef::Str(StrRef::Inline(text)) => packer.pack(text, STRING_LABEL),
+            ValueRef::Str(StrRef::Shared(text)) => packer.pack(text, STRING_LABEL),
+            ValueRef::Compressed(text) => text.with_plain(|text| packer.pack(text, STRING_LABEL)),
+            ValueRef::Packed(Kind::Json, bytes) => packer.pack(bytes, JSON_LABEL),
+            ValueRef::Packed(Kind::Hash, bytes) => packer.pack(bytes, HASH_LABEL + power(compact::len(bytes))),
+            ValueRef::Object(Object::Hash(hash)) => {
+                packer.pack(&hash.to_compact(), HASH_TABLE_LABEL + power(hash.len()))
+            }
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+        }
+    }
 }
 
 impl Stub {
@@ -28,19 +60,34 @@ impl Stub {
         }
     }
 
+    pub(crate) fn is_table(&self) -> bool {
+        self.label() >= HASH_TABLE_LABEL
+    }
+
     /// Returns a hash's number of fields, rounded down to a power of two.
     pub(crate) fn rounded_fields(&self) -> Option<usize> {
-        self.label().checked_sub(HASH_LABEL).map(|power| 1 << power)
+        self.label().checked_sub(if self.is_table() { HASH_TABLE_LABEL } else { HASH_LABEL }).map(|power| 1 << power)
+    }
+
+    /// Builds the object for the bytes that were read for this stub, if the value is one.
+    pub(crate) fn object(&self, bytes: &[u8]) -> Option<Box<Object>> {
+        self.is_table().then(|| Box::new(Object::Hash(Hash::from_compact(bytes))))
     }
 
     /// Interprets the bytes that were read for this stub.
-    pub(crate) fn value_ref<'a>(&self, bytes: &'a [u8]) -> ValueRef<'a> {
-        let kind = self.kind();
-        if kind == Kind::String { ValueRef::Str(StrRef::Inline(bytes)) } else { ValueRef::Packed(kind, bytes) }
+    pub(crate) fn with_value<R>(&self, bytes: &[u8], read: impl FnOnce(ValueRef<'_>) -> R) -> R {
+        match (self.object(bytes), self.kind()) {
+            (Some(object), _) => read(ValueRef::Object(&object)),
+            (None, Kind::String) => read(ValueRef::Str(StrRef::Inline(bytes))),
+            (None, kind) => read(ValueRef::Packed(kind, bytes)),
+        }
     }
 
-    pub(crate) fn value(&self, bytes: Vec<u8>) -> Value {
-        let kind = self.kind();
-        if kind == Kind::String { Value::Str(bytes.into()) } else { Value::Packed(kind, bytes.into()) }
+    pub(crate) fn value(&self, bytes: &[u8]) -> Value {
+        match (self.object(bytes), self.kind()) {
+            (Some(object), _) => Value::Object(object),
+            (None, Kind::String) => Value::Str(bytes.to_vec().into()),
+            (None, kind) => Value::Packed(kind, bytes.to_vec().into()),
+        }
     }
 }

@@ -175,8 +175,10 @@ impl Part {
         let contents = &mut self.contents;
         for (cold, (stub, bytes)) in std::mem::take(&mut contents.cold).into_iter().zip(values.iter()) {
             let ColdKey { db, ref key, expire_at_ms, access, .. } = cold;
-            match bytes.map(|bytes| stub.value_ref(bytes)) {
-                Ok(value) => contents.add(Exported { db, key, value, expire_at_ms, access }),
+            match bytes {
+                Ok(bytes) => {
+                    stub.with_value(bytes, |value| contents.add(Exported { db, key, value, expire_at_ms, access }))
+                }
                 Err(_) => contents.cold.push(cold),
             }
         }

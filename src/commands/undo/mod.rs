@@ -9,7 +9,6 @@ use super::options::TimeForm;
 use super::zset;
 use crate::keyspace::{PartSaver, StrRef, ValueRef};
 use crate::resp::Args;
-use crate::tier;
 use crate::types::Object;
 use crate::types::hash::Hash;
 use crate::types::numbers::parse_i64;
@@ -68,8 +67,6 @@ impl PlannedWrite<'_> {
         let args = self.args;
         match self.name {
             _ if text.len() < MIN_STRING_BYTES => None,
-            // The string could be spilled before the rollback, which must not depend on the disk.
-            _ if tier::get().is_some() && text.len() <= tier::max_value_bytes() => None,
             "append" => saver.substring(text, text.len(), args.get(2).len()),
             "setrange" => saver.substring(text, natural(args.get(2))?, args.get(3).len()),
             "setbit" => saver.substring(text, natural(args.get(2))? / 8, 1),

@@ -8,12 +8,14 @@ use crate::group::Trouble;
 use crate::shard::pipeline::admission::node_state::DiskTrouble;
 
 /// Returns the start of the longest current wait, and the trouble that it would become. Of a script, only its
-/// running time counts.
+/// running time counts. A wait for the SSD tier counts twice, because it includes no sync that could be slow.
 pub(super) fn longest_wait(env: &Env, files: &Files) -> Option<(u64, Trouble)> {
     let now_ms = clock::lease_ms();
     let script_ms = env.shared.scripting.long.longest_busy_ms().map(|ran_ms| now_ms.saturating_sub(ran_ms));
     let log_ms = files.log_wait().map(|wait| now_ms.saturating_sub(wait.as_millis() as u64));
+    let tier_wait_ms = crate::tier::get().and_then(|tier| tier.queue.waited_ms(clock::steady_ms()));
     let waits = [
+        (tier_wait_ms.map(|waited_ms| now_ms.saturating_sub(2 * waited_ms)), Trouble::DiskHangs),
         (env.shared.oldest_pulse_ms(), Trouble::ShardHangs),
         (log_ms, Trouble::DiskHangs),
         (script_ms, Trouble::ScriptRuns),

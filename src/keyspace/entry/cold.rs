@@ -5,9 +5,8 @@
 
 use super::encoding::{Encoding, StoredValue};
 use super::{Entry, MODIFIED_IN_PLACE_BIT};
-use crate::keyspace::{Kind, NewStr, StrRef, ValueRef};
+use crate::keyspace::{Kind, NewStr};
 use crate::tier::{self, Packer, Stub};
-use crate::types::cold;
 
 /// Header flag of a value in memory that was used since [`Entry::forget_reads`].
 const READ_BIT: u32 = 1 << 30;
@@ -29,28 +28,15 @@ impl Entry {
     /// Returns the length of a value that may move to the tier.
     #[inline]
     pub(in crate::keyspace) fn spillable_len(&self, takes_collections: bool) -> Option<usize> {
-        let len = match self.value() {
-            ValueRef::Str(StrRef::Inline(text)) => text.len(),
-            ValueRef::Str(StrRef::Shared(text)) => text.len(),
-            ValueRef::Compressed(text) => text.plain_len(),
-            ValueRef::Packed(kind, bytes) if takes_collections && cold::accepts_packed(kind, bytes) => bytes.len(),
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
-                return None;
-            }
-        };
-        tier::accepts_length(len).then_some(len)
+        self.value().cold_len(takes_collections).filter(|len| tier::accepts_length(*len))
     }
 
-    /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns whether there was room.
-    pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer) -> bool {
-        let stub = match self.value() {
-            ValueRef::Str(StrRef::Inline(text)) => packer.pack(text, cold::STRING_LABEL),
-            ValueRef::Str(StrRef::Shared(text)) => packer.pack(text, cold::STRING_LABEL),
-            ValueRef::Compressed(text) => text.with_plain(|text| packer.pack(text, cold::STRING_LABEL)),
-            ValueRef::Packed(kind, bytes) => packer.pack(bytes, cold::label_of_packed(kind, bytes)),
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Object(_) => None,
-        };
-        stub.map(|stub| self.make_cold(stub)).is_some()
+    /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns its length there, or `None` without room.
+    pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer) -> Option<usize> {
+        let stub = self.value().pack(packer)?;
+        let len = stub.len();
+        self.make_cold(stub);
+        Some(len)
     }
 
     pub(in crate::keyspace) fn make_cold(&mut self, stub: Stub) {
@@ -61,9 +47,11 @@ impl Entry {
     /// Replaces the stub with its `bytes`.
     pub(in crate::keyspace) fn make_warm(&mut self, bytes: &[u8]) {
         self.assert_not_lent();
-        let kind = self.kind();
-        let value =
-            if kind == Kind::String { StoredValue::of(NewStr::Copy(bytes)) } else { StoredValue::Packed(kind, bytes) };
+        let value = match (self.stub().and_then(|stub| stub.object(bytes)), self.kind()) {
+            (Some(object), _) => StoredValue::Object(object),
+            (None, Kind::String) => StoredValue::of(NewStr::Copy(bytes)),
+            (None, kind) => StoredValue::Packed(kind, bytes),
+        };
         self.exchange_for(self.with_value(value));
         self.count_read();
     }
@@ -75,7 +63,7 @@ impl Entry {
         entry.set_header_word(
             entry.header_word() & !Encoding::MASK | (Encoding::cold(stub.kind()) as u32) << Encoding::SHIFT,
         );
-        stub.count_entry(1);
+        stub.count_entry(1, self.key());
         // SAFETY: the value has the size of a stub, which needs no alignment.
         unsafe { entry.block().add(entry.shape().value_at).cast::<Stub>().write(stub) };
         entry
@@ -87,7 +75,7 @@ impl Entry {
     pub(super) unsafe fn drop_stub(&mut self) {
         // SAFETY: the caller guarantees that a stub is here, and is not used again.
         let stub = unsafe { self.block().add(self.shape().value_at).cast::<Stub>().read() };
-        stub.count_entry(-1);
+        stub.count_entry(-1, self.key());
     }
 
     /// Counts a use of an entry that is not lent. Returns true for every fourth one of a cold entry.

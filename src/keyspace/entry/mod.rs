@@ -438,6 +438,7 @@ impl Entry {
             Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
             Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => RAW_ENCODING_NAME,
             Encoding::ColdString | Encoding::ColdJson => RAW_ENCODING_NAME,
+            Encoding::ColdHash if self.stub().is_some_and(|stub| stub.is_table()) => "hashtable",
             Encoding::ColdHash => "listpack",
             any_packed!() => match self.value() {
                 ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),

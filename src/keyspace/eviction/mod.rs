@@ -20,6 +20,7 @@ pub use adaptive::{AdaptiveNode, LogicalTime};
 pub use policy::{Policy, PolicyKind};
 pub use sampling::Sample;
 pub(super) use sampling::Sampler;
+pub(crate) use sampling::Victims;
 
 use super::Keyspace;
 use super::entry::Entry;

@@ -43,6 +43,28 @@ const MAX_UNLUCKY_BATCHES: u8 = 3;
 /// The age at which the remaining victims of a batch are dropped, because colder keys may have appeared.
 const MAX_BATCH_AGE_MS: u64 = 1000;
 
+/// How often a batch is refilled after dropping the keys that are not wanted as [`Victims`].
+const MAX_REFILLS: usize = 16;
+/// The cold keys that a batch takes if it finds no warm one. The next batch may have more luck.
+const MAX_LAST_RESORT_VICTIMS: usize = 8;
+
+/// The keys to evict on a node with an SSD tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Victims {
+    #[default]
+    Any,
+    /// Keys whose values are in memory. Without those, cold keys with the lowest score, so that other shards go first.
+    Warm,
+    Cold,
+}
+
+impl Victims {
+    #[inline]
+    fn include(self, entry: &Entry) -> bool {
+        self == Victims::Any || entry.is_cold() == (self == Victims::Cold)
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Victim {
     score: u64,
@@ -69,6 +91,7 @@ pub(in crate::keyspace) struct Sampler {
     /// The remaining victims in ascending order of score.
     victims: Vec<Victim>,
     kind: PolicyKind,
+    aim: Victims,
     sampled_ms: u64,
     /// The cutoff of the last batch that was taken in full, and the number of batches since.
     usual_cutoff: u64,
@@ -141,13 +164,32 @@ struct Batch<'a> {
 impl<'a> Batch<'a> {
     /// Samples `wanted` of the `evictable` keys. Each key has the same chance, whichever database it is in.
     fn fill(&mut self, tables: &'a [Table], rng: &mut Rng, wanted: usize, evictable: usize) {
-        let mut quota = rng.below(evictable);
+        let mut quota = self.len * evictable + rng.below(evictable);
         for (db, table) in tables.iter().enumerate() {
             let size = self.scope.size(table);
             if size > 0 {
                 quota += size * wanted;
                 self.fill_from(table, db as u16, rng, quota / evictable);
             }
+        }
+    }
+
+    /// Replaces the keys that are not among the `aim`, as far as a bounded search finds others.
+    #[inline(never)]
+    fn narrow(&mut self, aim: Victims, tables: &'a [Table], rng: &mut Rng, evictable: usize) {
+        let wanted = self.len;
+        let mut kept = 0;
+        for refills in 0..=MAX_REFILLS {
+            let unchecked = kept..self.len;
+            for index in unchecked {
+                self.keys[kept] = self.keys[index];
+                kept += usize::from(self.keys[kept].is_some_and(|key| aim.include(key.entry)));
+            }
+            self.len = kept.min(wanted);
+            if kept >= wanted || refills == MAX_REFILLS {
+                break;
+            }
+            self.fill(tables, rng, (MAX_SAMPLES - kept).min(evictable), evictable);
         }
     }
 
@@ -258,6 +300,13 @@ fn find_segment(table: &Table, rng: &mut Rng, scope: EvictionScope) -> Option<u3
 }
 
 impl Keyspace {
+    /// Chooses the keys among which the next victims are sampled.
+    pub(crate) fn aim_eviction(&mut self, aim: Victims) {
+        if std::mem::replace(&mut self.sampler.aim, aim) != aim {
+            self.sampler.victims.clear();
+        }
+    }
+
     /// Replaces the remaining victims with a new batch. Returns `None` if it finds no key that may be evicted.
     pub fn sample_victims(
         &mut self,
@@ -266,7 +315,7 @@ impl Keyspace {
         is_unlocked: &impl Fn(KeyHash) -> bool,
     ) -> Option<Sample> {
         if self.sampler.kind != policy.kind {
-            self.sampler = Sampler { kind: policy.kind, ..Sampler::default() };
+            self.sampler = Sampler { kind: policy.kind, aim: self.sampler.aim, ..Sampler::default() };
         }
         self.sampler.victims.clear();
         self.sampler.sampled_ms = now_ms;
@@ -278,6 +327,9 @@ impl Keyspace {
         let is_unlocked = std::mem::take(&mut self.sampler.met_lock).then_some(is_unlocked as &dyn Fn(KeyHash) -> bool);
         for _ in 0..super::MAX_SAMPLING_ROUNDS {
             self.sample_batch(policy, now_ms, keys, (victims, samples), is_unlocked);
+            if self.sampler.aim == Victims::Cold && self.sampler.victims.is_empty() {
+                break;
+            }
             self.sampler.drop_unlucky_victims(policy, now_ms);
             if let Some(warmest) = self.sampler.victims.first() {
                 return Some(Sample { cutoff: warmest.score, victims: victims.max(self.sampler.victims.len()), keys });
@@ -291,12 +343,23 @@ impl Keyspace {
         policy: &Policy,
         now_ms: u64,
         keys: usize,
-        (victims, samples): (usize, usize),
+        (mut victims, samples): (usize, usize),
         is_unlocked: Option<&dyn Fn(KeyHash) -> bool>,
     ) {
         let per_segment = if samples < LARGE_BATCH_SAMPLES { MIN_SAMPLES_PER_SEGMENT } else { MAX_SAMPLES_PER_SEGMENT };
         let mut batch = Batch { scope: policy.kind.scope(), per_segment, keys: [None; MAX_SAMPLES], len: 0 };
-        batch.fill(&self.tables[..self.used_databases], &mut self.rng, samples, keys);
+        let tables = &self.tables[..self.used_databases];
+        batch.fill(tables, &mut self.rng, samples, keys);
+        let mut is_last_resort = false;
+        if self.sampler.aim != Victims::Any {
+            batch.narrow(self.sampler.aim, tables, &mut self.rng, keys);
+            victims = (victims * batch.len / samples).max(1);
+            is_last_resort = batch.len == 0 && self.sampler.aim == Victims::Warm;
+        }
+        if is_last_resort {
+            batch.fill(tables, &mut self.rng, samples, keys);
+            victims = (keys / KEYS_PER_VICTIM).clamp(1, MAX_LAST_RESORT_VICTIMS);
+        }
         if let Some(is_unlocked) = is_unlocked {
             for key in &mut batch.keys[..batch.len] {
                 *key = key.filter(|key| is_unlocked(self.hasher.hash(key.entry.key())));
@@ -326,8 +389,8 @@ impl Keyspace {
         for rank in coldest(&mut ranks[..count], victims) {
             let Some(Sampled { entry, segment, db }) = batch.keys[*rank as usize % (1 << INDEX_BITS)] else { continue };
             self.tables[usize::from(db)].segment(segment).prefetch_for_removal();
-            let victim =
-                Victim { score: rank >> INDEX_BITS, stamp: stamp(order, entry), segment, db, tag: entry.tag() };
+            let score = if is_last_resort { 0 } else { rank >> INDEX_BITS };
+            let victim = Victim { score, stamp: stamp(order, entry), segment, db, tag: entry.tag() };
             self.sampler.victims.push(victim);
         }
     }

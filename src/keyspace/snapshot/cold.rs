@@ -1,13 +1,13 @@
-//! A snapshot's cold values. Copies of their entries wait here, and are fetched and written in *windows*.
+//! A snapshot's cold values. Their keys and stubs wait here, and are fetched and written in *windows*.
 
 use std::collections::VecDeque;
 
 use super::{Snapshot, slots};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Transit;
-use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
-use crate::tier::{Stub, Unreadable, Values};
+use crate::keyspace::{Keyspace, ValueRef};
+use crate::tier::{Stub, Values};
 
 /// The values of a window. The walk pauses while this much waits to be fetched.
 const COLD_WINDOW_BYTES: usize = 1 << 20;
@@ -17,10 +17,12 @@ const MAX_WINDOWS: usize = 3;
 #[derive(Debug)]
 struct ColdKey {
     db: u32,
+    /// The key, without a value.
     entry: Entry,
+    stub: Stub,
     /// What the key counts in the snapshot's queue.
     bytes: usize,
-    transit: Transit,
+    _transit: Transit,
 }
 
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub(super) struct ColdKeys {
     fetched: VecDeque<(ColdWindow, Values)>,
     /// Whether the walk cannot continue until a window is taken or returned.
     blocks_walk: bool,
+    /// Whether a value was unreadable. The walk then continues, so that it finds all such values, but never completes.
+    has_loss: bool,
 }
 
 impl ColdKeys {
@@ -46,6 +50,10 @@ impl ColdKeys {
     }
 
     pub(super) fn is_pending(&self) -> bool {
+        self.has_loss || self.has_values()
+    }
+
+    fn has_values(&self) -> bool {
         !self.waiting.is_empty() || self.fetching > 0 || !self.fetched.is_empty()
     }
 
@@ -61,21 +69,10 @@ impl Snapshot {
         rare_path!("a snapshot fetches a cold value");
         // The lists of keys and stubs may be half empty.
         let bytes = entry.heap_bytes() + 2 * size_of::<ColdKey>();
-        let key = ColdKey { db, entry: entry.with_stub(stub.clone()), bytes, transit: Transit::of(bytes) };
+        let key = ColdKey { db, entry: entry.duplicate_key(), stub: stub.clone(), bytes, _transit: Transit::of(bytes) };
         self.queued_bytes += key.bytes;
         self.cold.waiting_bytes += stub.len();
         self.cold.waiting.push_back(key);
-    }
-
-    /// Counts the value of a key that was queued for its eviction as a warm victim's would be. Its part of the file is
-    /// freed only once it is written, and eviction would otherwise continue until the keys alone had made room.
-    #[cold]
-    pub(super) fn adopt_evicted_stub(&mut self, stub: &Stub) {
-        if let Some(key) = self.cold.waiting.back_mut().filter(|key| key.entry.stub() == Some(stub)) {
-            key.transit.add(stub.len());
-            key.bytes += stub.len();
-            self.queued_bytes += stub.len();
-        }
     }
 
     /// Writes one fetched value, and returns its length. Without one, the walk must wait.
@@ -83,26 +80,38 @@ impl Snapshot {
         self.cold.blocks_walk = self.cold.fetched.is_empty();
         let (mut window, values) = self.cold.fetched.pop_front()?;
         let key = window.keys.pop()?;
-        let Ok(text) = values.get(window.keys.len()) else { unreachable!("an unreadable window is refused") };
-        let (len, value, entry) = (text.len(), key.entry.stub()?.value_ref(text), &key.entry);
         self.queued_bytes -= key.bytes;
-        if let Some(digester) = &mut self.digester {
-            digester.add_key(key.db, entry.key(), value, entry.expire_at_ms());
-        } else {
-            let (chunk, slot) = (self.take_open_chunk(key.db), slots::cluster_slot_of(entry.key()));
-            let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
-            self.store_open_chunk(chunk);
+        match values.get(window.keys.len()) {
+            Ok(bytes) => key.stub.with_value(bytes, |value| self.write_fetched(key.db, &key.entry, value)),
+            Err(_) => self.cold.has_loss = true,
         }
         if !window.keys.is_empty() {
             self.cold.fetched.push_front((window, values));
         }
-        Some(len)
+        Some(key.stub.len())
+    }
+
+    fn write_fetched(&mut self, db: u32, entry: &Entry, value: ValueRef<'_>) {
+        if let Some(digester) = &mut self.digester {
+            digester.add_key(db, entry.key(), value, entry.expire_at_ms());
+        } else {
+            let (chunk, slot) = (self.take_open_chunk(db), slots::cluster_slot_of(entry.key()));
+            let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
+            self.store_open_chunk(chunk);
+        }
     }
 }
 
 impl Keyspace {
     pub(crate) fn snapshot_awaits_tier(&self) -> bool {
         self.snapshot.as_ref().is_some_and(|snapshot| snapshot.cold.blocks_walk)
+    }
+
+    /// Returns whether the snapshot has read all cold values, and must fail because some were unreadable.
+    pub(crate) fn has_snapshot_lost_values(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| {
+            snapshot.cold.has_loss && !snapshot.cold.has_values() && snapshot.has_walked(self.tables.len())
+        })
     }
 
     /// Takes the next window to fetch for [`Keyspace::return_cold_window`].
@@ -117,21 +126,20 @@ impl Keyspace {
         while cold.waiting_bytes > rest_bytes
             && let Some(key) = cold.waiting.pop_front()
         {
-            stubs.extend(key.entry.stub().inspect(|stub| cold.waiting_bytes -= stub.len()).cloned());
+            cold.waiting_bytes -= key.stub.len();
+            stubs.push(key.stub.clone());
             keys.push(key);
         }
         (cold.fetching, cold.blocks_walk) = (cold.fetching + 1, false);
         Some((ColdWindow { epoch: self.epoch, keys }, stubs))
     }
 
-    /// Gives a window its values, unless its snapshot has ended. After an error, the snapshot cannot be completed.
-    pub(crate) fn return_cold_window(&mut self, window: ColdWindow, values: Values) -> Result<(), Unreadable> {
+    /// Gives a window its values, unless its snapshot has ended.
+    pub(crate) fn return_cold_window(&mut self, window: ColdWindow, values: Values) {
         rare_path!("cold values arrive for an earlier snapshot" if self.snapshot.is_some() && window.epoch != self.epoch);
-        let Some(snapshot) = self.snapshot.as_mut().filter(|_| window.epoch == self.epoch) else { return Ok(()) };
-        values.iter().try_for_each(|(_, value)| value.map(drop))?;
+        let Some(snapshot) = self.snapshot.as_mut().filter(|_| window.epoch == self.epoch) else { return };
         let cold = &mut snapshot.cold;
         (cold.fetching, cold.blocks_walk) = (cold.fetching - 1, false);
         cold.fetched.push_back((window, values));
-        Ok(())
     }
 }

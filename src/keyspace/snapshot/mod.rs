@@ -701,10 +701,6 @@ impl Keyspace {
             && matches!(entry.value(), ValueRef::Object(object) if is_written_in_steps(object))
         {
             snapshot.adopt_evicted_value(self.tables[db].cut.map_or(db as u32, |cut| cut.db), entry.key());
-        } else if let Some(snapshot) = &mut self.snapshot
-            && let Some(stub) = entry.stub()
-        {
-            snapshot.adopt_evicted_stub(stub);
         }
     }
 

@@ -9,6 +9,7 @@ mod spilling;
 
 pub(crate) use moving::Move;
 
+use super::ValueRef;
 use super::hand::Hand;
 use crate::tier::{Packer, Stub};
 
@@ -19,7 +20,7 @@ const MAX_VISITS_PER_STEP: usize = 2048;
 #[derive(Debug, Default)]
 pub(crate) struct Tiering {
     pub is_on: bool,
-    /// Whether packed hashes and JSON are spilled too.
+    /// Whether hashes and packed JSON are spilled too.
     pub takes_collections: bool,
     /// The value for which the running command has failed, because its read is deferred.
     pub deferred: Option<Stub>,
@@ -28,4 +29,13 @@ pub(crate) struct Tiering {
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,
     packer: Packer,
+}
+
+impl Tiering {
+    /// Reports a collection that is being stored or edited. Returns whether its type may be spilled.
+    pub(super) fn note_collection(&mut self, value: ValueRef<'_>) -> bool {
+        let Some(len) = value.cold_len(self.takes_collections) else { return false };
+        self.spiller.note_value(len);
+        true
+    }
 }

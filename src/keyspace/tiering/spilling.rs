@@ -6,7 +6,7 @@
 use super::{Hand, MAX_VISITS_PER_STEP, Tiering};
 use crate::base::swarm::rare_path;
 use crate::keyspace::entry::Entry;
-use crate::keyspace::{Incoming, Keyspace};
+use crate::keyspace::{Incoming, Keyspace, undo_log};
 use crate::tier::{self, Tier};
 
 /// The bytes that one step spills.
@@ -91,9 +91,14 @@ impl Keyspace {
             let mut spared_bytes = 0;
             for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
                 let Some(len) = entry.spillable_len(*takes_collections) else { continue };
-                if entry.was_read() && !spiller.takes_all {
+                if undo_log::needs_in_memory(|| self.hasher.hash(entry.key())) {
+                    continue;
+                } else if entry.was_read() && !spiller.takes_all {
                     spared_bytes += len;
-                } else if bytes < MAX_BYTES_PER_STEP && tier.extents.has_room() && entry.spill(packer) {
+                } else if bytes < MAX_BYTES_PER_STEP
+                    && tier.extents.has_room()
+                    && let Some(len) = entry.spill(packer)
+                {
                     rare_path!("a value is spilled");
                     (bytes, lap.spilled_bytes) = (bytes + len, lap.spilled_bytes + len);
                 } else {

@@ -6,8 +6,7 @@ use super::KeyView;
 use super::claims::KeyLocation;
 use crate::keyspace::table::EntryPlace;
 use crate::tier::Stub;
-use crate::types::cold;
-use crate::types::value::{DetachedValue, Kind, NewCollection, ValueError};
+use crate::types::value::{DetachedValue, Kind, NewCollection, ValueError, ValueRef};
 
 impl KeyView<'_> {
     /// Chooses whether a read of a cold value waits for the disk, or fails and leaves its stub for the caller.
@@ -28,7 +27,7 @@ impl KeyView<'_> {
     /// Returns a copy of the key's value and expiry like [`Self::copy`], also of a cold one.
     pub(crate) fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, ValueError> {
         let Some(stub) = self.stub(key).cloned() else { return Ok(self.copy(key)) };
-        let value = stub.value(self.read_cold(&stub)?);
+        let value = stub.value(&self.read_cold(&stub)?);
         Ok(Some(DetachedValue { value, raw: true, expire_at_ms: self.expire_at_ms(key).flatten() }))
     }
 
@@ -46,10 +45,15 @@ impl KeyView<'_> {
         Ok(self.space.compressor.keep(bytes))
     }
 
+    #[inline]
+    pub(super) fn may_be_cold(&self, collection: Kind) -> bool {
+        matches!(collection, Kind::Hash | Kind::Json) && self.space.tiering.is_on
+    }
+
     /// Returns whether the value at `place` is a cold collection of `kind`. Counts the use of a warm one.
     #[inline]
     pub(super) fn uses_cold_collection(&mut self, place: EntryPlace, kind: Kind) -> bool {
-        matches!(kind, Kind::Hash | Kind::Json) && self.space.tiering.is_on && {
+        self.may_be_cold(kind) && {
             let is_cold = self.is_cold(place, kind);
             if !is_cold {
                 self.count_use(place);
@@ -61,14 +65,31 @@ impl KeyView<'_> {
     /// Reports a collection that is being stored. Returns whether it may be spilled.
     #[inline]
     pub(super) fn note_collection(&mut self, value: &NewCollection<'_>) -> bool {
-        let tiering = &mut self.space.tiering;
-        match value {
-            NewCollection::Packed(kind, bytes) if tiering.takes_collections && cold::accepts_packed(*kind, bytes) => {
-                tiering.spiller.note_value(bytes.len());
-                true
+        self.space.tiering.takes_collections
+            && self.space.tiering.note_collection(match value {
+                NewCollection::Packed(kind, bytes) => ValueRef::Packed(*kind, bytes),
+                NewCollection::Object(object) => ValueRef::Object(object),
+            })
+    }
+
+    /// Prepares the edit of a hash or document on a node with a tier. A table is edited in place, so it becomes warm.
+    /// Returns the value's new place.
+    #[inline(never)]
+    pub(super) fn prepare_edit(&mut self, key: &[u8], mut place: EntryPlace) -> Result<EntryPlace, ValueError> {
+        if let Some(stub) = self.table().entry(place).stub().cloned() {
+            self.space.tiering.warmed_bytes += stub.len();
+            if stub.is_table() {
+                let bytes = self.read_cold(&stub)?;
+                place = self.table_for_write(key, place).1;
+                self.table().entry_mut(place).make_warm(&bytes);
             }
-            NewCollection::Packed(..) | NewCollection::Object(_) => false,
         }
+        let db = self.db;
+        let space = self.space();
+        if let value @ ValueRef::Object(_) = space.tables[db].entry(place).value() {
+            space.tiering.note_collection(value);
+        }
+        Ok(place)
     }
 
     /// Reads the value at `place` if it is cold.

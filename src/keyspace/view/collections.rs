@@ -54,9 +54,11 @@ impl KeyView<'_> {
         &mut self,
         key: &[u8],
     ) -> Result<Option<CollectionMut<'_, T>>, ValueError> {
-        let Some(place) = self.lookup(key) else { return Ok(None) };
+        let Some(mut place) = self.lookup(key) else { return Ok(None) };
+        if self.may_be_cold(T::KIND) && self.table().entry(place).kind() == T::KIND {
+            place = self.prepare_edit(key, place)?;
+        }
         if self.uses_cold_collection(place, T::KIND) {
-            self.space.tiering.warmed_bytes += self.table().entry(place).stub().map_or(0, |stub| stub.len());
             return Ok(Some(CollectionMut::Packed(self.cold_bytes(place)?)));
         }
         self.touch_at(place);

@@ -103,7 +103,7 @@ impl Shard {
             self.close(io, socket);
         }
         for socket in stalled {
-            warn!("Closing a client that does not read its replies, because they occupy the nearly full tier.");
+            warn!("Closing a client that does not read its replies, because they occupy the full tier.");
             self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
             self.close(io, socket);
         }

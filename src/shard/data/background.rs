@@ -192,7 +192,7 @@ impl Shard {
         if self.env.id == 0 {
             retired::sweep();
             room::forget_growth();
-            crate::tier::get().inspect(|tier| tier.queue.retry_one_write());
+            crate::tier::get().inspect(|tier| tier.queue.maintain(self.env.now.steady_ms));
         }
         margin::set_connections(self.env.shared.client_count());
         io.limit_receive_buffers(Margin::now().receive_bytes_per_shard(self.env.shared.active_shards()));

@@ -483,6 +483,14 @@ impl Data {
         self.fail_snapshot(env, counters, io, "writes are too far ahead of it");
     }
 
+    /// Fails a snapshot that lacks cold values, once the other shards have read all of theirs too.
+    #[cold]
+    pub(super) fn fail_unreadable_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo) {
+        if self.snapshots.sending.as_mut().is_some_and(|sending| sending.finish_walk(env, io)) {
+            self.fail_snapshot(env, counters, io, "a value in 'tier-dir' is unreadable");
+        }
+    }
+
     pub(super) fn fail_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo, error: &str) {
         let Some(id) = self.snapshots.sending.as_ref().map(|sending| sending.id) else { return };
         self.abort_snapshot(env, counters, id);

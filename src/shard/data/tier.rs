@@ -2,10 +2,12 @@
 //! snapshots and migrations. `keyspace/tiering/` chooses the values, and `tier/` stores them.
 //!
 //! Invariants
-//! - While any shard expects to free memory by spilling, no key is evicted and no write is refused. Writers wait at
-//!   `maxmemory` instead, and so do loads and a primary's stream.
+//! - While any shard expects to free memory by spilling, no key is evicted for memory and no write is refused. Writers
+//!   wait at `maxmemory` instead, and so do loads and a primary's stream.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use tracing::warn;
@@ -13,6 +15,7 @@ use tracing::warn;
 use super::Data;
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit::{Headroom, Reservation};
 use crate::base::{clock, memory};
 use crate::commands::{Cost, Ctx, Error};
 use crate::config::Config;
@@ -21,9 +24,11 @@ use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
+use crate::shard::limits::MIN_CREDIT_BYTES;
+use crate::shard::orders::Order;
 use crate::shard::pipeline::call::Call;
 use crate::shard::role::Role;
-use crate::shard::{Env, Shard, ShardIo};
+use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
 
@@ -38,11 +43,22 @@ const MAX_WARM_BYTES: usize = usize::MAX;
 /// The cold bytes that the edits of one tick may bring into memory before they must make room themselves.
 const MAX_WARMED_BYTES: usize = 4 << 20;
 
-/// How long a client with cold replies may read nothing while the file is nearly full.
+/// How long a client with cold replies may read nothing while the file is full.
 const MAX_COLD_STALL_MS: u64 = 10_000;
 
+/// Returns the data above which values are spilled.
+pub(super) fn max_warm_bytes(limit_bytes: usize) -> usize {
+    threshold!(MAX_WARM_BYTES).min(limit_bytes / 100 * SPILL_PERCENT)
+}
+
+#[derive(Clone, Copy)]
+struct Recipient {
+    socket: SocketId,
+    client_id: u64,
+}
+
 enum Purpose {
-    Reply { socket: SocketId, client_id: u64 },
+    Reply(Recipient, Reservation),
     Snapshot(ColdWindow),
     Moves(Vec<Move>),
     Task(Sender<Values>),
@@ -56,10 +72,10 @@ pub(in crate::shard) async fn fetch(core: &Core<Shard>, stubs: Vec<Stub>) -> Opt
     receiver.await
 }
 
-/// Returns whether a client must be closed, because its unread replies keep a nearly full file from being reclaimed.
+/// Returns whether a client must be closed, because its unread replies keep a full file from being reclaimed.
 pub(in crate::shard) fn is_hindered_by(client: &Client, now_ms: u64) -> bool {
     let output = &client.output;
-    tier::get().is_some_and(|tier| tier.extents.is_nearly_full())
+    tier::get().is_some_and(Tier::is_full)
         && output.sending_bytes > 0
         && now_ms > output.sent_ms + MAX_COLD_STALL_MS
         && (output.cold.is_some() || output.ready.has_cold_replies())
@@ -71,6 +87,61 @@ pub(super) struct TierDriver {
     /// Without a descriptor for this, the shard polls.
     signal: Option<Arc<Signal>>,
     is_spiller: bool,
+    /// The large fetches for replies that wait for headroom. A client has at most one.
+    awaiting_credit: VecDeque<(Recipient, Vec<Stub>)>,
+}
+
+impl TierDriver {
+    fn fetch_for_reply(&mut self, recipient: Recipient, stubs: Vec<Stub>) {
+        if total_bytes(&stubs) <= threshold!(MIN_CREDIT_BYTES) {
+            self.reader.fetch(Purpose::Reply(recipient, Reservation::default()), stubs);
+        } else {
+            self.awaiting_credit.push_back((recipient, stubs));
+            self.grant_credit();
+        }
+    }
+
+    /// Starts the fetches that have room for their values and their replies. An idle shard needs only some room.
+    fn grant_credit(&mut self) {
+        while let Some((recipient, stubs)) = self.awaiting_credit.pop_front() {
+            let (headroom, bytes) = (Headroom::now(), 2 * total_bytes(&stubs));
+            let may_overdraw = self.reader.is_idle() && !headroom.is_critical();
+            match headroom.reserve(bytes).or_else(|| may_overdraw.then(|| headroom.reserve_up_to(bytes))) {
+                Some(credit) => self.reader.fetch(Purpose::Reply(recipient, credit), stubs),
+                None => return self.awaiting_credit.push_front((recipient, stubs)),
+            }
+        }
+    }
+
+    /// Runs a step of this shard's pass, and begins the node's next round when all shards have finished theirs.
+    fn reclaim(&mut self, env: &Env, keyspace: &mut Keyspace, io: &mut ShardIo) {
+        let (tier, now_ms) = (self.tier, env.now.steady_ms);
+        let is_failing = tier.queue.is_failing(now_ms);
+        if let Some(round) = keyspace.tiering.mover.finished_round() {
+            let round_of = |shard: usize| &env.shared.of(shard).reclaimed_round;
+            if round_of(env.id).load(SeqCst) != round {
+                round_of(env.id).store(round, SeqCst);
+            }
+            let is_finished = |round| env.live.iter().all(|shard| round_of(*shard).load(SeqCst) == round);
+            if !is_failing && tier.rounds.try_begin(&tier.extents, now_ms, is_finished) {
+                let others = env.live.iter().filter(|shard| **shard != env.id);
+                others.for_each(|shard| io.post(*shard, Message::order(Order::Wake)));
+            }
+        }
+        if !tier.queue.takes_writes() && !is_failing {
+            return io.wake_within(TIER_POLL);
+        }
+        if keyspace.reclaim_some(tier, now_ms) {
+            io.tick_again();
+        }
+        if let Some((moves, stubs)) = keyspace.tiering.mover.take_batch() {
+            self.reader.fetch(Purpose::Moves(moves), stubs);
+        }
+    }
+}
+
+fn total_bytes(stubs: &[Stub]) -> usize {
+    stubs.iter().map(Stub::len).sum()
 }
 
 impl Data {
@@ -79,7 +150,8 @@ impl Data {
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
         let reader = Reader::new(move || raised.iter().for_each(|signal| signal.raise()));
-        self.tier = Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false }));
+        self.tier =
+            Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false, awaiting_credit: VecDeque::new() }));
         self.keyspace.tiering.is_on = true;
     }
 
@@ -111,7 +183,7 @@ impl Data {
             let slot = slot_of(args.get(1));
             let mut space = Keyspace::new(slot..slot + 1, 1, 0);
             let mut keys = space.view_at(0, now, &policy);
-            keys.put(args.get(1), DetachedValue { value: stub.value(bytes.to_vec()), raw: true, expire_at_ms: None });
+            keys.put(args.get(1), DetachedValue { value: stub.value(bytes), raw: true, expire_at_ms: None });
             let written = out.write_reply(proto, max_bytes, |out| {
                 handler(&mut Ctx { compression, dialect, ..Ctx::new(keys, out, max_bulk_bytes, &encodings) }, &args)
             });
@@ -132,9 +204,7 @@ impl Data {
     pub(in crate::shard) fn tier_makes_room(&mut self, env: &Env) -> bool {
         let Some(driver) = &mut self.tier else { return false };
         let (tier, tiering) = (driver.tier, &self.keyspace.tiering);
-        let is_spiller = tiering.spiller.has_candidates()
-            && !tier.queue.is_failing(env.now.steady_ms)
-            && (tier.extents.has_room() || tiering.mover.is_reclaiming(tier));
+        let is_spiller = tiering.spiller.has_candidates() && tier.can_spill(env.now.steady_ms);
         if is_spiller != std::mem::replace(&mut driver.is_spiller, is_spiller) {
             tier.count_spiller(is_spiller);
         }
@@ -143,13 +213,16 @@ impl Data {
 
     /// Takes the next piece of a client's cold output if that may be sent, and fetches the one after it.
     #[cold]
-    pub(in crate::shard) fn take_cold_piece(&mut self, client: &mut Client) -> Option<Out> {
+    pub(in crate::shard) fn take_cold_piece(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Out> {
         let (driver, cold) = (self.tier.as_mut()?, client.output.cold.as_mut()?);
         let piece = if client.output.sending_bytes == 0 { cold.take_piece() } else { None };
         if cold.len() == 0 {
             client.output.cold = None;
         } else if let Some(stubs) = cold.next_fetch() {
-            driver.reader.fetch(Purpose::Reply { socket: client.socket, client_id: client.id }, stubs);
+            driver.fetch_for_reply(Recipient { socket: client.socket, client_id: client.id }, stubs);
+            if !driver.awaiting_credit.is_empty() {
+                io.wake_within(TIER_POLL);
+            }
         }
         piece
     }
@@ -172,47 +245,39 @@ impl Data {
         cost.reads_one_value() && !self.in_script
     }
 
+    /// Spills as much of what the edits have loaded as the disk takes now.
     #[cold]
     fn spill_at_once(&mut self) {
-        let mut owed_bytes = std::mem::take(&mut self.keyspace.tiering.warmed_bytes);
-        while let Some(tier) = tier::get().filter(|tier| owed_bytes > 0 && tier.is_above_limit())
+        while let Some(tier) = tier::get().filter(|tier| tier.queue.takes_writes() && tier.extents.has_room())
+            && self.keyspace.tiering.warmed_bytes > 0
             && self.keyspace.tiering.spiller.has_candidates()
-            && tier.extents.has_room()
-            && !tier.queue.is_failing(clock::steady_ms())
+            && tier.is_above_limit()
         {
-            if tier.queue.takes_writes() {
-                let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
-                owed_bytes = owed_bytes.saturating_sub(bytes);
-            } else {
-                std::thread::sleep(TIER_POLL);
-            }
+            let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
+            self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
         }
     }
 
     fn step_tier(&mut self, env: &Env, io: &mut ShardIo) {
         let (data_bytes, limit_bytes) = self.bytes_and_limit(env);
         let (Some(driver), keyspace, now_ms) = (&mut self.tier, &mut self.keyspace, env.now.steady_ms) else { return };
-        let (tier, is_short) =
-            (driver.tier, data_bytes > threshold!(MAX_WARM_BYTES).min(limit_bytes / 100 * SPILL_PERCENT));
+        let tier = driver.tier;
+        let is_short = data_bytes > max_warm_bytes(limit_bytes);
         // The tier compares this with all the data, but nothing is spilled for the tracking tables' surplus.
         tier.set_limit_bytes(limit_bytes.saturating_add(super::eviction::surplus_bytes(env)));
         keyspace.tiering.warmed_bytes = 0;
+        driver.grant_credit();
+        // This comes first, because spilling could keep the disk's queue full.
+        driver.reclaim(env, keyspace, io);
         if is_short && tier.queue.takes_writes() && keyspace.tiering.spiller.has_work(now_ms) && tier.extents.has_room()
         {
-            let bytes = keyspace.spill_some(tier, self.load.as_mut().map(|load| &mut load.incoming), now_ms);
+            let incoming = self.load.as_mut().map(|load| &mut load.incoming);
+            let bytes = keyspace.spill_some(tier, incoming, now_ms);
             memory::settle();
             env.shared.memory.level.note_freed(bytes);
             io.tick_again();
         }
-        if tier.queue.takes_writes() || tier.queue.is_failing(now_ms) {
-            if keyspace.reclaim_some(tier, now_ms) {
-                io.tick_again();
-            }
-            if let Some((moves, stubs)) = keyspace.tiering.mover.take_batch() {
-                driver.reader.fetch(Purpose::Moves(moves), stubs);
-            }
-        }
-        if driver.signal.is_none() || is_short && driver.is_spiller {
+        if driver.signal.is_none() || is_short && driver.is_spiller || !driver.awaiting_credit.is_empty() {
             io.wake_within(TIER_POLL);
         }
         self.tier_makes_room(env);
@@ -223,33 +288,35 @@ impl Shard {
     /// Passes fetched values to their users, and runs the next steps.
     #[inline]
     pub(in crate::shard) fn end_tier_tick(&mut self, io: &mut ShardIo) {
-        if self.data.tier.is_some() {
-            self.deliver_fetches(io);
-            self.data.step_tier(&self.env, io);
+        if let Some(driver) = &self.data.tier {
+            self.drive_tier(driver.tier, io);
         }
     }
 
     #[inline(never)]
-    fn deliver_fetches(&mut self, io: &mut ShardIo) {
+    fn drive_tier(&mut self, tier: &Tier, io: &mut ShardIo) {
+        self.deliver_fetches();
+        if self.data.keyspace.has_snapshot_lost_values() {
+            self.data.fail_unreadable_snapshot(&self.env, &mut self.metrics.stats.counters, io);
+        }
+        self.data.step_tier(&self.env, io);
+        self.evictor().relieve_file(tier, io);
+    }
+
+    fn deliver_fetches(&mut self) {
         while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.reader.next_done()) {
             if !matches!(purpose, Purpose::Moves(_)) {
                 values.report_damage();
             }
             match purpose {
-                Purpose::Reply { socket, client_id } => {
+                Purpose::Reply(Recipient { socket, client_id }, _credit) => {
                     let connection = self.clients.get_mut(socket).filter(|it| it.client.id == client_id);
                     if let Some(cold) = connection.and_then(|it| it.client.output.cold.as_mut()) {
                         cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
                 }
-                Purpose::Snapshot(window) => {
-                    if self.data.keyspace.return_cold_window(window, values).is_err() {
-                        let (counters, error) =
-                            (&mut self.metrics.stats.counters, "a value in 'tier-dir' is unreadable");
-                        self.data.fail_snapshot(&self.env, counters, io, error);
-                    }
-                }
+                Purpose::Snapshot(window) => self.data.keyspace.return_cold_window(window, values),
                 Purpose::Task(sender) => sender.send(values),
                 Purpose::Moves(moves) => {
                     let (data_bytes, limit_bytes) = self.data.bytes_and_limit(&self.env);

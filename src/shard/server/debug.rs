@@ -422,7 +422,7 @@ fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Resu
     let mut view = data.view(database, env.now, false);
     let expires = view.expire_at_ms(key).flatten().into();
     Ok(match view.value(key) {
-        Some(ValueRef::Cold(stub)) => digest::value_digest(stub.value_ref(&stub.read()?), expires),
+        Some(ValueRef::Cold(stub)) => stub.with_value(&stub.read()?, |value| digest::value_digest(value, expires)),
         Some(value) => digest::value_digest(value, expires),
         None => Digest::default(),
     })
@@ -450,7 +450,7 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>
                     }
                 });
             for ((key, expiry), (stub, bytes)) in cold.into_iter().zip(Values::read(stubs).iter()) {
-                joined.join(&digest::key_digest(&key, stub.value_ref(bytes?), expiry.into()));
+                joined.join(&stub.with_value(bytes?, |value| digest::key_digest(&key, value, expiry.into())));
             }
             match next {
                 Next::At(at) => cursor = at,

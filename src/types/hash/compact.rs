@@ -71,6 +71,20 @@ pub(crate) fn len(bytes: &[u8]) -> usize {
     }
 }
 
+/// Encodes distinct fields without expiries, which take at most about `max_bytes`.
+pub(super) fn of_pairs<'a>(pairs: impl Iterator<Item = &'a super::Pair>, max_bytes: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(max_bytes);
+    bytes.extend_from_slice(EMPTY);
+    let mut len = 0;
+    for pair in pairs {
+        packed::push(&mut bytes, pair.field());
+        packed::push(&mut bytes, pair.value());
+        len += 1;
+    }
+    set_len(&mut bytes, len);
+    bytes
+}
+
 fn set_len(bytes: &mut [u8], len: usize) {
     bytes[0] = bytes[0] & HAS_EXPIRIES_FLAG | (len.min(MAX_HEADER_COUNT) as u8) << COUNT_SHIFT;
 }

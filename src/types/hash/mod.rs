@@ -123,6 +123,11 @@ impl Hash {
         hash
     }
 
+    /// Returns the compact encoding of a hash without field expiries, whatever the [`Limits`].
+    pub(crate) fn to_compact(&self) -> Vec<u8> {
+        compact::of_pairs(self.fields.iter(), self.heap_bytes())
+    }
+
     /// Returns the number of fields, including expired ones that have not been removed.
     #[inline]
     pub fn len(&self) -> usize {

@@ -138,6 +138,11 @@ impl Report {
         self.asked_ms.store(0, Relaxed);
     }
 
+    /// Receives a request that has come without a message of its own. Returns whether there was one.
+    pub(super) fn take_request(&self) -> bool {
+        self.asked_ms.load(Relaxed) > 0 && self.asked_ms.swap(0, Relaxed) > 0
+    }
+
     fn progress(&self, turn: &Turn) -> u64 {
         self.progress.load(Relaxed).max(turn.min_progress)
     }

@@ -10,6 +10,7 @@
 //! | `budget.rs` | the size of the data, and when a write has room |
 //! | `coldness.rs` | which shards evict |
 //! | `steps.rs` | eviction between commands |
+//! | `tiered.rs` | the two budgets of a node with an SSD tier |
 //! | `waiting.rs` | writes that have no room yet |
 //!
 //! Invariants
@@ -22,6 +23,7 @@ mod bookkeeping;
 mod budget;
 mod coldness;
 mod steps;
+mod tiered;
 mod waiting;
 
 use std::sync::atomic::Ordering;
@@ -85,6 +87,24 @@ const MAX_UNREPORTED_TIME: usize = 4;
 /// A smaller request is admitted while the data is within the limit, whatever it adds.
 const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
+/// What eviction frees.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Resource {
+    Memory,
+    /// The SSD tier's file.
+    File,
+}
+
+impl Resource {
+    #[inline]
+    fn report(self, env: &Env, shard: usize) -> &Report {
+        match self {
+            Resource::Memory => &env.shared.of(shard).eviction,
+            Resource::File => &env.shared.of(shard).file_eviction,
+        }
+    }
+}
+
 /// Why a shard stopped evicting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
@@ -105,6 +125,8 @@ pub(crate) struct Eviction {
     turn: Option<(Turn, u64, i64)>,
     /// When the next step is due.
     step_at_ms: Option<u64>,
+    /// The earliest time of the next step for the file.
+    file_due_ms: u64,
     /// When a step last found the whole shard locked.
     locked_ms: u64,
     waiting: waiting::Waiting,
@@ -393,17 +415,35 @@ impl Evictor<'_> {
     /// Evicts a key, and returns its bytes.
     #[inline]
     fn evict_one(&mut self, is_emergency: bool) -> Result<usize, Stop> {
-        if self.data.tier_makes_room(self.env) {
-            return Err(Stop::OthersFirst);
+        if let Some(tier) = crate::tier::get() {
+            if self.data.tier_makes_room(self.env) {
+                return Err(Stop::OthersFirst);
+            }
+            self.aim_at_memory(tier);
         }
-        // Each victim may add to the snapshot's queue.
-        if !self.may_evict() || self.pauses.is_data_frozen(self.transactions) || self.data.snapshot_holds_writers() {
+        if !self.can_evict_now() {
             return Err(self.stop_without_victim());
         }
-        let (env, turn) = (self.env, if is_emergency { Turn::default() } else { self.turn() });
+        let turn = if is_emergency { Turn::default() } else { self.turn() };
         if turn.awaits_garbage {
             return Err(Stop::OthersFirst);
         }
+        match self.evict_in_turn(Resource::Memory, &turn) {
+            Err(Stop::NoVictim) => Err(self.stop_without_victim()),
+            outcome => outcome,
+        }
+    }
+
+    #[inline]
+    fn can_evict_now(&self) -> bool {
+        // Each victim may add to the snapshot's queue.
+        self.may_evict() && !self.pauses.is_data_frozen(self.transactions) && !self.data.snapshot_holds_writers()
+    }
+
+    /// Evicts a key if the other shards have none that should go first, and returns its bytes.
+    #[inline(always)]
+    fn evict_in_turn(&mut self, resource: Resource, turn: &Turn) -> Result<usize, Stop> {
+        let env = self.env;
         for samples in 0..=MAX_SAMPLING_ROUNDS {
             let Data { keyspace, policy, importing, .. } = &mut *self.data;
             let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
@@ -412,28 +452,28 @@ impl Evictor<'_> {
             {
                 return Ok(victim.bytes);
             }
-            let report = own_report(env);
+            let report = resource.report(env, env.id);
             if samples > 0 && matches!(report.coldness(), Coldness::Cutoff(cutoff) if cutoff < turn.min_score) {
-                report.sit_out(&turn);
+                report.sit_out(turn);
                 return Err(Stop::OthersFirst);
             }
             if !turn.may_sample(report, env.now.steady_ms) {
                 return Err(Stop::OthersFirst);
             }
-            if samples == MAX_SAMPLING_ROUNDS || self.sample(&turn).is_none() {
+            if samples == MAX_SAMPLING_ROUNDS || self.sample(resource, turn).is_none() {
                 break;
             }
         }
-        Err(self.stop_without_victim())
+        Err(Stop::NoVictim)
     }
 
     /// Samples this shard's keys, and publishes and returns the cutoff.
-    fn sample(&mut self, turn: &Turn) -> Option<u64> {
+    fn sample(&mut self, resource: Resource, turn: &Turn) -> Option<u64> {
         let Data { keyspace, policy, importing, .. } = &mut *self.data;
         let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
         let sample = keyspace.sample_victims(policy, policy.scoring_ms(self.env.now), &is_evictable)?;
-        own_report(self.env).note_sample(sample, turn, self.env.now.steady_ms);
-        self.data.eviction.has_sampled = true;
+        resource.report(self.env, self.env.id).note_sample(sample, turn, self.env.now.steady_ms);
+        self.data.eviction.has_sampled |= resource == Resource::Memory;
         Some(sample.cutoff)
     }
 
@@ -459,7 +499,7 @@ impl Evictor<'_> {
         match self.data.eviction.turn {
             Some((turn, then_ms, own_then)) if then_ms == now_ms && own - own_then < RECOUNT_BYTES as i64 => turn,
             Some(_) | None => {
-                let turn = reports(self.env, self.data).turn();
+                let turn = reports(self.env, self.data, Resource::Memory).turn();
                 self.data.eviction.turn.insert((turn, now_ms, own)).0
             }
         }
@@ -472,7 +512,9 @@ impl Evictor<'_> {
             if self.data.policy.kind.is_adaptive() && !previous.kind.is_adaptive() {
                 self.env.shared.memory.adaptive.take_over_from(&previous, self.env.now.steady_ms);
             }
-            own_report(self.env).set_coldness(Coldness::Unknown);
+            for resource in [Resource::Memory, Resource::File] {
+                resource.report(self.env, self.env.id).set_coldness(Coldness::Unknown);
+            }
             self.data.maintain_eviction_policy(self.env);
         }
         if self.gates.memory_limit {
@@ -507,8 +549,8 @@ fn own_report(env: &Env) -> &Report {
     &env.shared.of(env.id).eviction
 }
 
-fn reports<'a>(env: &'a Env, data: &'a Data) -> Reports<'a, impl Fn(usize) -> &'a Report> {
-    let of = |shard: usize| &env.shared.of(shard).eviction;
+fn reports<'a>(env: &'a Env, data: &'a Data, resource: Resource) -> Reports<'a, impl Fn(usize) -> &'a Report> {
+    let of = move |shard: usize| resource.report(env, shard);
     Reports {
         of,
         shards: env.shards(),

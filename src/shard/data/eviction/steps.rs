@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::coldness::Coldness;
-use super::{Evictor, Stop, own_report, reports};
+use super::coldness::{Coldness, Turn};
+use super::{Evictor, Resource, Stop, own_report, reports};
 use crate::base::swarm::{rare_path, threshold};
 use crate::shard::data::Data;
 use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_PER_TURN};
@@ -73,7 +73,7 @@ impl Evictor<'_> {
             self.ask_other_shards(io, excess);
             self.wake_other_shards(io);
         } else if is_asked {
-            self.renew_report();
+            self.renew_memory_report();
         }
         let is_blocked = own_report(env).coldness() == Coldness::Blocked;
         if is_blocked && stop != Stop::NoVictim {
@@ -86,15 +86,25 @@ impl Evictor<'_> {
         };
     }
 
-    /// Samples keys without evicting any, so that the other shards learn how cold this one is by now.
-    fn renew_report(&mut self) {
+    fn renew_memory_report(&mut self) {
+        if let Some(tier) = crate::tier::get() {
+            self.aim_at_memory(tier);
+        }
         let turn = self.turn();
-        match self.sample(&turn) {
-            Some(cutoff) if cutoff < turn.min_score => own_report(self.env).sit_out(&turn),
-            Some(_) => {}
-            None => _ = self.stop_without_victim(),
+        if !self.renew_report(Resource::Memory, &turn) {
+            self.stop_without_victim();
         }
         self.data.eviction.has_sampled = false;
+    }
+
+    /// Samples keys without evicting any, so that the other shards learn how cold this one is by now. Returns whether it
+    /// found a victim.
+    pub(super) fn renew_report(&mut self, resource: Resource, turn: &Turn) -> bool {
+        let Some(cutoff) = self.sample(resource, turn) else { return false };
+        if cutoff < turn.min_score {
+            resource.report(self.env, self.env.id).sit_out(turn);
+        }
+        true
     }
 
     /// Asks as many other shards as it takes to free `excess` bytes, and those whose reports are outdated.
@@ -105,7 +115,7 @@ impl Evictor<'_> {
             return;
         }
         let share = excess as f64 / (eviction.budget.target + excess).max(1) as f64;
-        reports(env, self.data).for_each_to_ask(share, |shard| {
+        reports(env, self.data, Resource::Memory).for_each_to_ask(share, |shard| {
             if env.shared.of(shard).eviction.ask(env.now.steady_ms) {
                 io.post(shard, Message::Notice(Box::new(Notice::Evict)));
             }
