@@ -34,6 +34,7 @@ PATIENCE = 10
 class Size:
     megabytes: int
     maxmemory_mib: int
+    headroom_mib: int = HEADROOM_MIB
 
     @property
     def keys(self) -> range:
@@ -46,7 +47,7 @@ class Size:
 
     @property
     def limit_bytes(self) -> int:
-        return (self.maxmemory_mib + HEADROOM_MIB) << 20
+        return (self.maxmemory_mib + self.headroom_mib) << 20
 
 
 FULL_SIZE = Size(5000, 512)

@@ -90,12 +90,16 @@ def latencies(server: Server, size: Size, rounds: int, seconds: int) -> Iterator
         for name in list(loads)[:: -1 if number % 2 else 1]:
             turns[name].append(take_turn(server, hot, loads[name], seconds))
     server.connection.ask("DEBUG", "TIER-FAULTS", 0, 0, 0)
+    return summarise(turns, "others' GETs/s", "cold GETs/s")
+
+
+def summarise(turns: dict[str, list[Turn]], others_heading: str, cold_heading: str) -> Iterator[Row]:
     for name, own in turns.items():
         ratios = (turn.p99_ms / alone.p99_ms for turn, alone in zip(own, turns["alone"], strict=True))
         yield {
             "load": f"hot GETs {name}",
-            "others' GETs/s": f"{median(turn.others_rate for turn in own):.0f}",
-            "cold GETs/s": f"{median(turn.cold_rate for turn in own):.0f}",
+            others_heading: f"{median(turn.others_rate for turn in own):.0f}",
+            cold_heading: f"{median(turn.cold_rate for turn in own):.0f}",
             "p50 ms": f"{median(turn.p50_ms for turn in own):.3f}",
             "p99 ms": f"{median(turn.p99_ms for turn in own):.3f}",
             "p99 to alone": f"{median(ratios):.2f}",

@@ -38,16 +38,20 @@ def require_memcached() -> Program:
 
 
 class Extstore(Server):
-    def __init__(self, stack: ExitStack, program: Program, size: Size, threads: int) -> None:
+    def __init__(self, stack: ExitStack, program: Program, size: Size, threads: int, settings: str) -> None:
         file, port = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")), "extstore"), free_port()
         options = f"-u root -l {HOST} -p {port} -m {size.maxmemory_mib} -t {len(CPUS)}".split()
-        storage = f"ext_path={file}:{size.tier_mib}M,ext_threads={threads},ext_item_age=0,ext_max_sleep=1000"
+        # The page size must precede the path.
+        storage = f"{settings},ext_path={file}:{size.tier_mib}M,ext_threads={threads},ext_max_sleep=1000"
         launcher = stack.enter_context(memory_limit(size.limit_bytes))
         process = stack.enter_context(running([*launcher, program.path, *options, "-o", storage], CPUS))
         # Its error reply to a Redis command is enough.
         until("memcached answers", lambda: bool(ask(HOST, "PING", port=port)))
         super().__init__(Setup(program), process.pid, port)
         stack.callback(self.connection.close)
+        self.file = file
+
+    def fill(self, size: Size) -> None:
         request = b"set %b 0 0 %d noreply\r\n%b\r\n"
         for batch in batches(size.keys):
             # Making up for a stall would evict keys.
@@ -56,7 +60,7 @@ class Extstore(Server):
             time.sleep(max(0, due - time.monotonic()))
         # From here on, values leave memory only when it is full.
         self.configure("item_age", 86_400)
-        with file.open("rb") as written:
+        with self.file.open("rb") as written:
             os.fsync(written)
 
     def configure(self, name: str, number: int) -> None:
@@ -120,7 +124,8 @@ def reads(program: Program, size: Size, rounds: int, seconds: int, threads: int 
     with ExitStack() as stack:
         basalt = Nodes(stack, program, size, 1).start_first()
         write(basalt, size.keys)
-        extstore = Extstore(stack, memcached, size, threads)
+        extstore = Extstore(stack, memcached, size, threads, "ext_item_age=0")
+        extstore.fill(size)
         for name, pattern in PATTERNS.items():
             load = [memtier, *shape.split(), *keys.split(), f"--key-pattern={pattern}:{pattern}"]
             extstore.configure("recache_rate", WARM_UP_RECACHE_RATE)
