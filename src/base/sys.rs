@@ -264,6 +264,15 @@ pub(crate) fn free_disk_bytes(file: &File) -> Option<u64> {
     (result == 0 && stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
+/// Returns the magic number of the file's file system.
+pub(crate) fn file_system_magic(file: &File) -> io::Result<u32> {
+    // SAFETY: the struct consists of integers, for which zeros are valid.
+    let mut stats: libc::statfs = unsafe { std::mem::zeroed() };
+    // SAFETY: the call writes only to `stats`.
+    check_errno(unsafe { libc::fstatfs(file.as_raw_fd(), &mut stats) })?;
+    Ok(stats.f_type as u32)
+}
+
 /// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.
 pub(crate) fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
     flags.resize(addresses.len().div_ceil(page_bytes()), 0);

@@ -6,14 +6,13 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use super::{enter_dir, keep_to_listed_cpus, load_tls, password_warnings, renamed_commands, tier_dir, tier_warning};
+use super::{check_tier, enter_dir, keep_to_listed_cpus, load_tls, password_warnings, renamed_commands, tier_dir};
 use crate::acl::{self, Compiler};
 use crate::config::Review;
 use crate::control::{cluster, group};
 use crate::observe::logging;
 use crate::sentinel;
 use crate::shard::listeners;
-use crate::tier;
 
 /// Prints the report. The exit code is 1 if a start would fail.
 pub(super) fn main(review: &Review) -> ExitCode {
@@ -65,10 +64,10 @@ fn check(review: &Review) -> (Vec<String>, Vec<String>) {
     }
     match tier_dir(config) {
         Ok(None) => {}
-        Ok(Some(dir)) => {
-            errors.extend(tier::check(dir, config.tier_size).err().map(|error| at(&["tier-dir"], &error)));
-            warnings.extend(tier_warning(config).map(|warning| at(&["tier-dir"], &warning)));
-        }
+        Ok(Some(dir)) => match check_tier(config, dir) {
+            Ok(found) => warnings.extend(found.iter().map(|warning| at(&["tier-dir"], warning))),
+            Err(error) => errors.push(at(&["tier-dir"], &error)),
+        },
         Err(error) => errors.push(at(&["tier-size"], &error)),
     }
     (errors, warnings)

@@ -271,7 +271,7 @@ impl Drop for OpenTier {
 
 fn open_tier(config: &Config) -> Result<Option<OpenTier>, String> {
     let Some(dir) = tier_dir(config)? else { return Ok(None) };
-    tier_warning(config).iter().for_each(|warning| warn!("{warning}"));
+    check_tier(config, dir)?.iter().for_each(|warning| warn!("{warning}"));
     Ok(Some(OpenTier(tier::open(dir, config.tier_size)?)))
 }
 
@@ -285,8 +285,11 @@ fn tier_dir(config: &Config) -> Result<Option<&Path>, String> {
     Ok(Some(Path::new(&config.tier_dir)))
 }
 
-fn tier_warning(config: &Config) -> Option<&'static str> {
-    (config.maxmemory == 0).then_some("The tier stays empty until 'maxmemory' is set.")
+/// Returns the warnings about the tier, or the reason why it cannot be opened.
+fn check_tier(config: &Config, dir: &Path) -> Result<Vec<String>, String> {
+    tier::check(dir, config.tier_size)?;
+    let unused = (config.maxmemory == 0).then(|| "The tier stays empty until 'maxmemory' is set.".to_owned());
+    Ok(unused.into_iter().chain(tier::check_file_system(dir, config.tier_size, config.maxmemory)?).collect())
 }
 
 /// The state of the main thread while the executors run. Additional executors are started from the main thread, because

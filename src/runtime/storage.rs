@@ -1,4 +1,6 @@
 //! The threads that run the SSD tier's jobs: glommio executors with a `DmaFile` each, or blocking helpers under epoll.
+//!
+//! A job that ends after the file was removed is dropped, because its failure would look like damage.
 
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
@@ -67,14 +69,18 @@ async fn run(tier: &Tier, file: &DmaFile, job: Job) {
             let (position, len, wanted) = tier.file.blocks_around(read.range());
             let _transit = Transit::of(len);
             let blocks = file.read_at_aligned(position, len).await.map_err(io::Error::from);
-            read.finish(blocks.map(|blocks| blocks.get(wanted).unwrap_or_default().to_vec()));
+            if !tier.file.is_removed() {
+                read.finish(blocks.map(|blocks| blocks.get(wanted).unwrap_or_default().to_vec()));
+            }
         }
         Job::Write(write) => {
             let (mut buffer, _transit) = (file.alloc_dma_buffer(write.len()), Transit::of(write.len()));
             write.copy_to(buffer.as_bytes_mut());
             let written = file.write_at(buffer, write.position()).await.map_err(io::Error::from);
             let result = written.and_then(|len| (len == write.len()).then_some(()).ok_or(ErrorKind::WriteZero.into()));
-            write.finish(result);
+            if !tier.file.is_removed() {
+                write.finish(result);
+            }
         }
     }
 }
@@ -84,11 +90,15 @@ fn run_blocking(tier: &Tier, job: Job) {
     match job {
         Job::Read(read) => {
             let result = tier.file.read(read.range());
-            read.finish(result);
+            if !tier.file.is_removed() {
+                read.finish(result);
+            }
         }
         Job::Write(write) => {
             let result = tier.file.write(write.position(), write.len(), |blocks| write.copy_to(blocks));
-            write.finish(result);
+            if !tier.file.is_removed() {
+                write.finish(result);
+            }
         }
     }
 }

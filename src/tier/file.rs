@@ -5,10 +5,12 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use crate::base::transit::Transit;
-use crate::base::{files, sys};
+use crate::base::{cgroup, files, sys};
 
 const FILE_NAME: &str = "basalt.tier";
 const OWNER_ONLY: u32 = 0o600;
@@ -17,11 +19,15 @@ const SECTOR_BYTES: usize = 512;
 pub(super) const PAGE_BYTES: usize = 4096;
 /// A killed predecessor keeps the lock until its I/O has ended.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
+/// The magic numbers of file systems.
+const TMPFS: u32 = 0x0102_1994;
+const COPY_ON_WRITE: [(u32, &str); 3] = [(0x9123_683e, "Btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs")];
 
 pub(crate) struct TierFile {
     file: File,
     path: PathBuf,
     block_bytes: u64,
+    is_removed: AtomicBool,
 }
 
 pub(super) fn explain(dir: &Path, size_bytes: u64, error: &io::Error) -> String {
@@ -45,6 +51,27 @@ pub(super) fn check_room(dir: &Path, size_bytes: u64) -> io::Result<()> {
     if is_short { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
 }
 
+/// Returns a warning about an unsuitable file system, or an error if the file would exhaust the memory.
+pub(crate) fn check_file_system(dir: &Path, size_bytes: u64, maxmemory: u64) -> Result<Option<String>, String> {
+    let magic = File::open(dir.join(".")).and_then(|folder| sys::file_system_magic(&folder));
+    magic.map_or(Ok(None), |magic| judge_file_system(magic, size_bytes.saturating_add(maxmemory)))
+}
+
+fn judge_file_system(magic: u32, total_bytes: u64) -> Result<Option<String>, String> {
+    let limit_bytes = cgroup::available_bytes();
+    match magic {
+        TMPFS if total_bytes > limit_bytes => Err(format!(
+            "'tier-dir' is on tmpfs, and 'tier-size' plus 'maxmemory' exceed the {limit_bytes} bytes of memory of \
+             the {}. Use a folder on an SSD.",
+            cgroup::limit_source()
+        )),
+        TMPFS => Ok(Some("'tier-dir' is on tmpfs, so all of 'tier-size' takes memory. Use a folder on an SSD.".into())),
+        _ => Ok(COPY_ON_WRITE.iter().find(|(known, _)| *known == magic).map(|(_, name)| {
+            format!("'tier-dir' is on {name}, which copies on write and may run out of space. Use ext4 or XFS.")
+        })),
+    }
+}
+
 impl TierFile {
     pub(super) fn create(dir: &Path, size_bytes: u64) -> io::Result<TierFile> {
         let mut file = TierFile::lock(dir.canonicalize()?.join(FILE_NAME))?;
@@ -57,7 +84,13 @@ impl TierFile {
         options.read(true).write(true).create(true).mode(OWNER_ONLY).custom_flags(libc::O_DIRECT | libc::O_NOFOLLOW);
         loop {
             match files::open_and_lock(&options, &path)? {
-                Some(file) => return Ok(TierFile { file, path, block_bytes: SECTOR_BYTES as u64 }),
+                Some(file) => {
+                    // `open_and_lock` accepts a file system without locks, where two nodes could share the file.
+                    sys::try_lock(&file).map_err(|error| {
+                        io::Error::other(format!("its file cannot be locked: {error}. Use ext4 or XFS"))
+                    })?;
+                    return Ok(TierFile { file, path, block_bytes: SECTOR_BYTES as u64, is_removed: false.into() });
+                }
                 None if began.elapsed() < LOCK_WAIT => std::thread::sleep(LOCK_WAIT / 100),
                 None => return Err(ErrorKind::WouldBlock.into()),
             }
@@ -79,9 +112,17 @@ impl TierFile {
         &self.path
     }
 
-    /// Removes the file's name. After a failure, the next start reuses the file.
+    /// Empties and removes the file. After a failure, the next start reuses it.
     pub(crate) fn remove(&self) {
+        self.is_removed.store(true, SeqCst);
+        // A ring can keep the file open beyond the exit, and a successor needs the space at once.
+        _ = self.file.set_len(0);
         _ = fs::remove_file(&self.path);
+    }
+
+    /// Returns whether the node is exiting, so that failed I/O says nothing about the disk.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_removed.load(SeqCst)
     }
 
     /// Returns the position and length of the whole blocks around `range`, and the place of `range` in them.
@@ -109,4 +150,17 @@ fn with_aligned_buffer<R>(len: usize, work: impl FnOnce(&mut [u8]) -> R) -> R {
     let (mut buffer, _transit) = (vec![0; len + PAGE_BYTES], Transit::of(len + PAGE_BYTES));
     let start = buffer.as_ptr().align_offset(PAGE_BYTES);
     work(&mut buffer[start..][..len])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsuitable_file_systems_get_a_warning_and_an_oversized_tmpfs_an_error() {
+        assert_eq!(judge_file_system(libc::EXT4_SUPER_MAGIC as u32, u64::MAX), Ok(None));
+        assert!(judge_file_system(libc::BTRFS_SUPER_MAGIC as u32, u64::MAX).unwrap().unwrap().contains("Btrfs"));
+        assert!(judge_file_system(TMPFS, 1).unwrap().unwrap().contains("tmpfs"));
+        assert!(judge_file_system(TMPFS, u64::MAX).is_err());
+    }
 }

@@ -32,6 +32,7 @@ use extents::Extents;
 pub use extents::{EXTENT_BYTES, LIVE_PERCENT};
 use faults::Faults;
 use file::TierFile;
+pub(crate) use file::check_file_system;
 pub(crate) use jobs::Job;
 use jobs::Queue;
 pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};

@@ -1,0 +1,41 @@
+//! Operating a node with an SSD tier: its file, its threads, its reports and its restart.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+use crate::common::Launch;
+use crate::common::server::{TempDir, basalt_binary};
+use crate::tier::filled;
+
+#[test]
+fn a_tier_on_tmpfs_gets_a_warning_or_is_refused() {
+    for (maxmemory, verdict) in [("8mb", "warning"), ("999999gb", "error")] {
+        let args = ["check-config", "--tier-dir", "/dev/shm", "--tier-size", "16mb", "--maxmemory", maxmemory];
+        let output = Command::new(basalt_binary()).args(args).output().unwrap();
+        let report = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(report.lines().any(|line| line.starts_with(verdict) && line.contains("tmpfs")), "{report}");
+    }
+}
+
+#[test]
+#[cfg_attr(feature = "system-allocator", ignore = "AddressSanitizer must be the first library")]
+fn a_file_that_cannot_be_locked_stops_the_start() {
+    let folder = TempDir::new();
+    let [source, library] = ["library.c", "library.so"].map(|name| folder.path().join(name));
+    fs::write(&source, "#include <errno.h>\nint flock(int fd, int how) { errno = ENOLCK; return -1; }\n").unwrap();
+    assert!(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().unwrap().success());
+    let launch = Launch::basalt().through(&["env", &format!("LD_PRELOAD={}", library.display())]);
+    let (status, log) = launch.args(&["--tier-dir", folder.path().to_str().unwrap(), "--tier-size", "16mb"]).run();
+    assert!(!status.success() && log.contains("its file cannot be locked"), "{log}");
+}
+
+#[test]
+fn the_exit_frees_the_space_of_a_file_that_is_still_open() {
+    let (mut node, _conn) = filled(1, &[]);
+    let file = File::open(node.server().dir().join("basalt.tier")).unwrap();
+    let allocated = file.metadata().unwrap().blocks();
+    node.stop();
+    // Queued writes may still land.
+    assert!(file.metadata().unwrap().blocks() < allocated / 2);
+}
