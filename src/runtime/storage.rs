@@ -2,7 +2,8 @@
 //!
 //! A job that ends after the file was removed is dropped, because its failure would look like damage.
 
-use std::io::{self, ErrorKind};
+use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::mpsc;
 
@@ -14,7 +15,7 @@ use tracing::warn;
 use super::threads::{self, SpawnError};
 use super::{DriverKind, spawn_helper};
 use crate::base::transit::Transit;
-use crate::tier::{Job, Tier};
+use crate::tier::{Job, Tier, Write};
 
 const THREAD_NAME: &str = "basalt-tier";
 const SHARDS_PER_EXECUTOR: usize = 8;
@@ -66,23 +67,54 @@ async fn run(tier: &Tier, file: &DmaFile, job: Job) {
     }
     match job {
         Job::Read(read) => {
-            let (position, len, wanted) = tier.file.blocks_around(read.range());
-            let _transit = Transit::of(len);
-            let blocks = file.read_at_aligned(position, len).await.map_err(io::Error::from);
+            let result = read_range(tier, file, read.range()).await;
             if !tier.file.is_removed() {
-                read.finish(blocks.map(|blocks| blocks.get(wanted).unwrap_or_default().to_vec()));
+                read.finish(result);
             }
         }
         Job::Write(write) => {
-            let (mut buffer, _transit) = (file.alloc_dma_buffer(write.len()), Transit::of(write.len()));
-            write.copy_to(buffer.as_bytes_mut());
-            let written = file.write_at(buffer, write.position()).await.map_err(io::Error::from);
-            let result = written.and_then(|len| (len == write.len()).then_some(()).ok_or(ErrorKind::WriteZero.into()));
+            let result = write_extent(tier, file, &write).await;
             if !tier.file.is_removed() {
                 write.finish(result);
             }
         }
     }
+}
+
+async fn read_range(tier: &Tier, file: &DmaFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
+    let (position, len, wanted) = tier.file.blocks_around(range);
+    let _transit = Transit::of(len);
+    let mut bytes: Vec<u8> = Vec::new();
+    let mut transfer = tier.file.transfer(len);
+    while let Some(done) = transfer.next_offset() {
+        let result = file.read_at_aligned(position + done as u64, len - done).await.map(|blocks| {
+            let missing = wanted.start + bytes.len() - done..blocks.len().min(wanted.end - done);
+            bytes.extend_from_slice(blocks.get(missing).unwrap_or_default());
+            blocks.len()
+        });
+        if let Some(pause) = transfer.advance(result.map_err(io::Error::from))? {
+            glommio::timer::sleep(pause).await;
+        }
+    }
+    Ok(bytes)
+}
+
+async fn write_extent(tier: &Tier, file: &DmaFile, write: &Write) -> io::Result<()> {
+    let mut transfer = tier.file.transfer(write.len());
+    while let Some(done) = transfer.next_offset() {
+        let mut buffer = file.alloc_dma_buffer(write.len());
+        let _transit = Transit::of(write.len());
+        write.copy_to(buffer.as_bytes_mut());
+        if done > 0 {
+            buffer.as_bytes_mut().copy_within(done.., 0);
+            buffer.trim_to_size(write.len() - done);
+        }
+        let result = file.write_at(buffer, write.position() + done as u64).await;
+        if let Some(pause) = transfer.advance(result.map_err(io::Error::from))? {
+            glommio::timer::sleep(pause).await;
+        }
+    }
+    Ok(())
 }
 
 fn run_blocking(tier: &Tier, job: Job) {

@@ -19,6 +19,10 @@ const SECTOR_BYTES: usize = 512;
 pub(super) const PAGE_BYTES: usize = 4096;
 /// A killed predecessor keeps the lock until its I/O has ended.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
+/// How often one read or write continues after `EAGAIN`, `EINTR` or a short transfer, before it counts as failed.
+pub const MAX_IO_RETRIES: usize = 16;
+/// The pause after `EAGAIN` or `EINTR`.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// The magic numbers of file systems.
 const TMPFS: u32 = 0x0102_1994;
 const COPY_ON_WRITE: [(u32, &str); 3] = [(0x9123_683e, "Btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs")];
@@ -132,17 +136,65 @@ impl TierFile {
         (start, within(range.end.next_multiple_of(self.block_bytes)), within(range.start)..within(range.end))
     }
 
+    pub(crate) fn transfer(&self, len: usize) -> Transfer {
+        Transfer { rest: 0..len, block_bytes: self.block_bytes as usize, retries: 0 }
+    }
+
     pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let (position, len, wanted) = self.blocks_around(range);
-        with_aligned_buffer(len, |blocks| self.file.read_exact_at(blocks, position).map(|()| blocks[wanted].to_vec()))
+        with_aligned_buffer(len, |blocks| {
+            self.transfer(len).run(|done| self.file.read_at(&mut blocks[done..], position + done as u64))?;
+            Ok(blocks[wanted].to_vec())
+        })
     }
 
     /// Writes `len` bytes of whole blocks, which `fill` provides.
     pub(crate) fn write(&self, position: u64, len: usize, fill: impl FnOnce(&mut [u8])) -> io::Result<()> {
         with_aligned_buffer(len, |blocks| {
             fill(blocks);
-            self.file.write_all_at(blocks, position)
+            self.transfer(len).run(|done| self.file.write_at(&blocks[done..], position + done as u64))
         })
+    }
+}
+
+/// The progress of one read or write of whole blocks.
+pub(crate) struct Transfer {
+    rest: Range<usize>,
+    block_bytes: usize,
+    retries: usize,
+}
+
+impl Transfer {
+    /// Returns the offset at which the next attempt starts, or `None` at the end.
+    pub(crate) fn next_offset(&self) -> Option<usize> {
+        (!self.rest.is_empty()).then_some(self.rest.start)
+    }
+
+    /// Takes the result of an attempt. Returns the pause before the next, if it needs one.
+    pub(crate) fn advance(&mut self, result: io::Result<usize>) -> io::Result<Option<Duration>> {
+        let may_retry = self.retries < MAX_IO_RETRIES;
+        self.retries += 1;
+        match result {
+            Ok(bytes) if bytes == self.rest.len() || bytes > 0 && may_retry => {
+                // Direct I/O cannot continue within a block.
+                self.rest.start += bytes - bytes % self.block_bytes;
+                Ok(None)
+            }
+            Ok(bytes) => Err(io::Error::other(format!("only {bytes} of {} bytes were transferred", self.rest.len()))),
+            Err(error) if may_retry && matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+                Ok(Some(RETRY_PAUSE))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn run(mut self, mut attempt: impl FnMut(usize) -> io::Result<usize>) -> io::Result<()> {
+        while let Some(done) = self.next_offset() {
+            if let Some(pause) = self.advance(attempt(done))? {
+                std::thread::sleep(pause);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -155,6 +207,28 @@ fn with_aligned_buffer<R>(len: usize, work: impl FnOnce(&mut [u8]) -> R) -> R {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Transfers four sectors, with these lengths or error numbers in a cycle. Returns the success and the offsets.
+    fn attempts(results: &[Result<usize, i32>]) -> (bool, Vec<usize>) {
+        let mut offsets = Vec::new();
+        let transfer = Transfer { rest: 0..4 * SECTOR_BYTES, block_bytes: SECTOR_BYTES, retries: 0 };
+        let result = transfer.run(|done| {
+            offsets.push(done);
+            results[(offsets.len() - 1) % results.len()].map_err(io::Error::from_raw_os_error)
+        });
+        (result.is_ok(), offsets)
+    }
+
+    #[test]
+    fn a_transfer_continues_at_a_whole_block_a_bounded_number_of_times() {
+        assert_eq!(attempts(&[Err(libc::EAGAIN), Ok(700), Err(libc::EINTR), Ok(1536)]), (true, vec![0, 0, 512, 512]));
+        for endless in [Err(libc::EAGAIN), Ok(1)] {
+            assert_eq!(attempts(&[endless]), (false, vec![0; 1 + MAX_IO_RETRIES]));
+        }
+        for fatal in [Err(libc::EIO), Ok(0)] {
+            assert_eq!(attempts(&[fatal]), (false, vec![0]));
+        }
+    }
 
     #[test]
     fn unsuitable_file_systems_get_a_warning_and_an_oversized_tmpfs_an_error() {
