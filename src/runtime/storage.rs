@@ -2,14 +2,18 @@
 //!
 //! A job that ends after the file was removed is dropped, because its failure would look like damage.
 
+use std::cell::Cell;
+use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
 
 use glommio::LocalExecutor;
 use glommio::io::{DmaFile, OpenOptions};
-use glommio::sync::Semaphore;
 use tracing::warn;
 
 use super::threads::{self, SpawnError};
@@ -48,16 +52,62 @@ async fn serve(tier: &'static Tier, report: mpsc::Sender<io::Result<()>>) {
         Err(error) => return drop(report.send(Err(error.into()))),
     };
     _ = report.send(Ok(()));
-    let places = Rc::new(Semaphore::new(QUEUE_DEPTH as u64));
-    while let Ok(place) = places.acquire_static_permit(1).await
-        && let Ok(job) = tier.queue.jobs.recv_async().await
-    {
-        let file = file.clone();
+    let intake = Rc::new(Intake::new());
+    while let Some(job) = intake.begin_job(&tier.queue.jobs).await {
+        let (file, intake) = (file.clone(), intake.clone());
         let task = async move {
             run(tier, &file, job).await;
-            drop(place);
+            intake.end_job();
         };
         glommio::spawn_local(task).detach();
+    }
+}
+
+/// Admits an executor's jobs. Without any it parks the thread, because a sleep in glommio's ring counts as iowait.
+struct Intake {
+    in_flight: Cell<usize>,
+    task: Cell<Option<Waker>>,
+    thread: Waker,
+}
+
+impl Intake {
+    fn new() -> Intake {
+        Intake { in_flight: Cell::new(0), task: Cell::new(None), thread: Arc::new(Unpark(thread::current())).into() }
+    }
+
+    async fn begin_job(&self, jobs: &flume::Receiver<Job>) -> Option<Job> {
+        // An idle thread polls this too: flume can lose a blocking receiver when another executor drops its future.
+        let mut arrival = pin!(jobs.recv_async());
+        let next = poll_fn(|context| {
+            while self.in_flight.get() == 0 {
+                match arrival.as_mut().poll(&mut Context::from_waker(&self.thread)) {
+                    Poll::Ready(job) => return Poll::Ready(job),
+                    Poll::Pending => thread::park(),
+                }
+            }
+            self.task.set(Some(context.waker().clone()));
+            if self.in_flight.get() < QUEUE_DEPTH { arrival.as_mut().poll(context) } else { Poll::Pending }
+        });
+        let job = next.await.ok()?;
+        self.in_flight.set(self.in_flight.get() + 1);
+        Some(job)
+    }
+
+    fn end_job(&self) {
+        let before = self.in_flight.replace(self.in_flight.get() - 1);
+        if matches!(before, 1 | QUEUE_DEPTH)
+            && let Some(task) = self.task.take()
+        {
+            task.wake();
+        }
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 
@@ -118,7 +168,7 @@ async fn write_extent(tier: &Tier, file: &DmaFile, write: &Write) -> io::Result<
 }
 
 fn run_blocking(tier: &Tier, job: Job) {
-    std::thread::sleep(tier.faults.delay());
+    thread::sleep(tier.faults.delay());
     match job {
         Job::Read(read) => {
             let result = tier.file.read(read.range());

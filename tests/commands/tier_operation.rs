@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use crate::common::Launch;
 use crate::common::server::{TempDir, basalt_binary};
-use crate::tier::filled;
+use crate::common::{Launch, proc, wait_until};
+use crate::tier::{filled, value};
 
 #[test]
 fn a_tier_on_tmpfs_gets_a_warning_or_is_refused() {
@@ -38,4 +38,19 @@ fn the_exit_frees_the_space_of_a_file_that_is_still_open() {
     node.stop();
     // Queued writes may still land.
     assert!(file.metadata().unwrap().blocks() < allocated / 2);
+}
+
+#[test]
+fn idle_storage_threads_sleep_outside_their_rings() {
+    // Nine shards have two storage executors.
+    let (node, mut conn) = filled(9, &[("maxmemory", "16mb")]);
+    let read = |task: &str, name: &str| fs::read_to_string(format!("{task}/{name}")).unwrap_or_default();
+    let is_storage = |task: &String| read(task, "comm").starts_with("basalt-tier");
+    let threads: Vec<String> = proc::tasks(node.server().pid()).filter(is_storage).collect();
+    assert!(threads.len() >= 2);
+    let futex = format!("{} ", libc::SYS_futex);
+    for key in 0..20 {
+        wait_until("the threads are parked", || threads.iter().all(|task| read(task, "syscall").starts_with(&futex)));
+        assert!(conn.ok(&format!("GET {key}")).bytes() == value(key));
+    }
 }
