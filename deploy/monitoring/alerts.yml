@@ -27,9 +27,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is above 90 % of maxmemory and does not evict"}
-      # Reclaiming makes a full tier look free now and then.
+      # Reclaiming makes a full tier look free now and then. A primary that may evict any key makes room by itself.
       - alert: BasaltTierFull
-        expr: max_over_time(basalt_tier_full[5m]) == 1
+        expr: max_over_time(basalt_tier_full[5m]) == 1 unless on (job, instance) redis_instance_info{role="master", maxmemory_policy=~"allkeys.*"}
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has a full SSD tier"}
@@ -37,7 +37,7 @@ groups:
         expr: basalt_tier_failing == 1
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} cannot write to its SSD tier"}
+        annotations: {summary: "{{ $labels.instance }} has an SSD tier whose disk fails or stalls"}
       - alert: BasaltTierUnreadable
         expr: increase(basalt_tier_unreadable_total[15m]) > 0
         for: 1m

@@ -253,7 +253,7 @@ directives! {
     maxmemory_eviction_tenacity: u32 =
         ("maxmemory-eviction-tenacity", [], Kind::Number { min: 0, max: 100 }, "10", Runtime, Memory),
     /// Whether a node that has maxmemory and an eviction policy estimates its miss ratio at half and at twice that
-    /// memory. INFO stats shows the result.
+    /// memory. INFO stats shows the result. A node with an SSD tier makes no estimate.
     miss_ratio_estimate: bool = ("miss-ratio-estimate", [], Kind::YesNo, "yes", Runtime, Memory),
     /// Controls how many hits it takes to increment the LFU counter. Higher values distinguish higher access rates.
     lfu_log_factor: u32 = ("lfu-log-factor", [], INT, "10", Runtime, Memory),
@@ -265,7 +265,7 @@ directives! {
         ("value-compression", [], Kind::Choice(ValueCompression::NAMES), "no", Runtime, Memory),
     /// Folder on an SSD, to which cold values move when the data nears `maxmemory`. Empty means no tier.
     tier_dir: OsString = ("tier-dir", [], Kind::Text, "", Start, Memory),
-    /// Size of the file in `tier-dir`. Allow twice the cold data.
+    /// Size of the file in `tier-dir`. Cold values can count on three quarters of it.
     tier_size: u64 = ("tier-size", [], SIZE, "0", Start, Memory),
     /// Whether small hashes and JSON documents move to the tier too. Editing a cold one makes its shard wait.
     tier_collections: bool = ("tier-collections", [], Kind::YesNo, "no", Runtime, Memory),

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use crate::common::server::{TempDir, basalt_binary};
-use crate::common::{Launch, proc, wait_until};
-use crate::tier::{filled, value};
+use crate::common::{Launch, info_field, proc, wait_until};
+use crate::tier::{filled, set, spill_all, start, value};
 
 #[test]
 fn a_tier_on_tmpfs_gets_a_warning_or_is_refused() {
@@ -53,4 +53,30 @@ fn idle_storage_threads_sleep_outside_their_rings() {
         wait_until("the threads are parked", || threads.iter().all(|task| read(task, "syscall").starts_with(&futex)));
         assert!(conn.ok(&format!("GET {key}")).bytes() == value(key));
     }
+}
+
+#[test]
+fn memory_prefixes_and_the_console_cover_cold_values() {
+    let node = start(2, &[]);
+    let mut conn = node.conn();
+    assert_eq!(set(&mut conn, 0..10), 0);
+    conn.ok(&format!("SET image:1 {}", "x".repeat(50_000)));
+    spill_all(&mut conn, 11);
+    let report = conn.ok("MEMORY PREFIXES");
+    for (table, cold_bytes) in [("prefixes", 50_000), ("largest-keys", 50_000), ("types", 50_000 + 10 * value(0).len())]
+    {
+        let first = report.get(table).unwrap().items().remove(0);
+        assert_eq!(first.get("cold-bytes").unwrap().int(), cold_bytes as i64, "{table}");
+        assert!(first.get("bytes").unwrap().int() < 2000, "{table}");
+    }
+    wait_until("the console has a complete pass", || {
+        let top = Command::new(basalt_binary()).args(["top", "--once", "-p", &node.port.to_string()]).output().unwrap();
+        String::from_utf8_lossy(&top.stdout).contains(" on SSD")
+    });
+}
+
+#[test]
+fn a_cache_with_a_tier_estimates_no_miss_ratio() {
+    let (_node, mut conn) = filled(1, &[("maxmemory-policy", "allkeys-lru")]);
+    assert_eq!(info_field(&mut conn, "miss_ratio_estimate").unwrap(), "off");
 }

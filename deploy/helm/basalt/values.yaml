@@ -42,7 +42,7 @@ persistence:
 tier:
   # Moves cold values to a scratch volume of each pod, which should be a local SSD.
   enabled: false
-  # The volume, in whole G, Gi, T or Ti. The tier takes 90 % of it minus 64 MiB, and should be twice the cold data.
+  # The volume, in whole G, Gi, T or Ti. The tier takes 90 % of it minus 64 MiB, so allow 1.5 times the cold data.
   size: 32Gi
   # emptyDir uses the machine's disk: add the size to resources.requests.ephemeral-storage, and to any such limit.
   # ephemeral claims a volume that is deleted with the pod.

@@ -5,12 +5,11 @@ use super::view::View;
 use crate::admin::client::Info;
 use crate::observe::info::bytes_to_human;
 use crate::slots::{Ranges, SLOTS};
+use crate::tier::LIVE_PERCENT;
 
 /// The share of a full target's limit that one transfer brings. The target cannot evict those keys until the
 /// transfer ends, so it evicts that much of its own.
 const TRANSFER_PERCENT: u64 = 3;
-/// An SSD tier reclaims only half-empty extents, so values can count on only this fraction of its file.
-const TIER_DIVISOR: u64 = 2;
 
 /// A primary's memory, in bytes. An SSD tier counts as further memory.
 #[derive(Clone, Copy, Default)]
@@ -34,7 +33,8 @@ enum Eviction {
 impl Memory {
     pub(super) fn of(info: &Info) -> Memory {
         let used = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
-        let (cold, tier) = (info.number("tier_values_bytes"), info.number("tier_size_bytes") / TIER_DIVISOR);
+        let cold = info.number("tier_values_bytes");
+        let tier = info.number("tier_size_bytes") / 100 * LIVE_PERCENT as u64;
         Memory {
             used: used + cold,
             data: used.min(info.number("used_memory_dataset")) + cold,
@@ -133,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn cold_values_count_as_data_and_half_of_the_tier_as_room() {
+    fn cold_values_count_as_data_and_three_quarters_of_the_tier_as_room() {
         let plain = memory("maxmemory:1000");
         assert_eq!((plain.data, plain.transfer_bytes()), (800, 100));
         let tiered = memory("maxmemory:1000\ntier_size_bytes:20000\ntier_values_bytes:4000");
-        assert_eq!((tiered.data, tiered.transfer_bytes()), (4800, 6100));
+        assert_eq!((tiered.data, tiered.transfer_bytes()), (4800, 11_100));
         let full = memory("maxmemory:1000\ntier_size_bytes:20000\ntier_values_bytes:15000");
-        assert_eq!(full.transfer_bytes(), 330);
+        assert_eq!(full.transfer_bytes(), 480);
         assert_eq!(memory("maxmemory:0\ntier_size_bytes:20000").limit, None);
     }
 }

@@ -12,11 +12,13 @@ const BUSY_SHARE: f64 = 0.1;
 pub(super) fn panels(report: &Reply) -> [Panel; 3] {
     let [prefixes, largest, types] = ["prefixes", "largest-keys", "types"].map(|name| items(entry(report, name)));
     let (total, all_reads): (f64, f64) = (types.iter().map(size).sum(), prefixes.iter().map(reads).sum());
+    let cold: f64 = types.iter().map(|kind| figure(kind, "cold-bytes")).sum();
     let panel = |rows: Vec<Row>| {
         let note = match figure(report, "scanned-share") {
             scanned if scanned < 1.0 => format!("from {} of the keys so far", percent(scanned)),
             _ if types.is_empty() => "No keys".into(),
             _ if rows.is_empty() => "This user may not read them".into(),
+            _ if cold > 0.0 => format!("of {}, {} on SSD", bytes(total), bytes(cold)),
             _ => format!("of {} in keys", bytes(total)),
         };
         Panel { note, rows }
@@ -59,7 +61,7 @@ fn name(row: &Reply) -> String {
 }
 
 fn size(row: &Reply) -> f64 {
-    figure(row, "bytes")
+    figure(row, "bytes") + figure(row, "cold-bytes")
 }
 
 fn reads(row: &Reply) -> f64 {

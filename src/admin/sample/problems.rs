@@ -132,9 +132,11 @@ fn states(now: &InfoSnapshot) -> Vec<Problem> {
         "Connections take memory from the data, so the limit is below maxmemory",
         "Give the container more memory, or use fewer connections.",
     );
+    // A cache makes room by itself, but its replica does not.
+    let evicts = now.text("role") == "master" && now.text("maxmemory_policy").starts_with("allkeys");
     let tier = [
-        (now.text("tier_failing") == "1", "The SSD tier cannot write", CHECK_TIER),
-        (now.text("tier_full") == "1", "The SSD tier is full", "Raise tier-size, or delete keys."),
+        (now.text("tier_failing") == "1", "The SSD tier fails or stalls", CHECK_TIER),
+        (now.text("tier_full") == "1" && !evicts, "The SSD tier is full", "Raise tier-size, or delete keys."),
     ];
     let all = failed
         .chain([loading, lowered])
@@ -147,6 +149,16 @@ fn states(now: &InfoSnapshot) -> Vec<Problem> {
 mod tests {
     use super::super::group::tests::snapshot;
     use super::*;
+
+    #[test]
+    fn a_full_tier_is_a_problem_unless_the_node_may_evict_any_key() {
+        let count = |role: &str, policy: &str| {
+            states(&snapshot(&format!("tier_full:1\nrole:{role}\nmaxmemory_policy:{policy}"))).len()
+        };
+        assert_eq!(count("master", "allkeys-lru"), 0);
+        assert_eq!(count("master", "volatile-lru"), 1);
+        assert_eq!(count("slave", "allkeys-lru"), 1);
+    }
 
     #[test]
     fn an_event_stays_for_a_minute_and_a_state_while_it_lasts() {

@@ -28,8 +28,11 @@ pub(crate) struct Census {
 
 impl Collector for Census {
     fn add(&mut self, db: usize, entry: &Entry) {
-        let (key, kind, bytes) = (entry.key(), entry.kind(), entry.usage_bytes() as f64);
-        let counts = Counts { keys: 1.0, bytes, keys_without_ttl: (!entry.has_expiry()).into(), ..Counts::default() };
+        let (key, kind) = (entry.key(), entry.kind());
+        let cold_bytes = entry.stub().map_or(0, |stub| stub.len()) as f64;
+        let bytes = entry.usage_bytes() as f64 + cold_bytes;
+        let keys_without_ttl = (!entry.has_expiry()).into();
+        let counts = Counts { keys: 1.0, bytes, cold_bytes, keys_without_ttl, ..Counts::default() };
         self.prefixes.add(key, counts);
         self.kinds[kind as usize].add(counts);
         if self.largest.get(MAX_LARGE_KEYS - 1).is_none_or(|least| bytes > least.counts.bytes) {
@@ -50,7 +53,7 @@ impl Census {
         }
         let share = (seen.keys / keys as f64).min(1.0);
         for outlier in self.largest.iter().filter(|key| key.counts.bytes > seen.bytes * OUTLIER_SHARE) {
-            let excess = Counts { bytes: outlier.counts.bytes * (share - 1.0), ..Counts::default() };
+            let excess = Counts { keys: 0.0, keys_without_ttl: 0.0, ..outlier.counts }.times(share - 1.0);
             self.prefixes.add(&outlier.name, excess);
             self.kinds[outlier.kind as usize].add(excess);
         }

@@ -24,7 +24,9 @@ const MIN_OBJECT_SHARE: f64 = 0.25;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Counts {
     pub keys: f64,
+    /// The size in memory and in the SSD tier, and the part in the tier.
     pub bytes: f64,
+    pub cold_bytes: f64,
     pub keys_without_ttl: f64,
     pub hits: f64,
     pub misses: f64,
@@ -44,6 +46,7 @@ impl Counts {
         Counts {
             keys: with(self.keys, other.keys),
             bytes: with(self.bytes, other.bytes),
+            cold_bytes: with(self.cold_bytes, other.cold_bytes),
             keys_without_ttl: with(self.keys_without_ttl, other.keys_without_ttl),
             hits: with(self.hits, other.hits),
             misses: with(self.misses, other.misses),

@@ -17,7 +17,8 @@ impl Data {
     pub(in crate::shard) fn update_miss_ratio(&mut self, env: &Env) {
         let (config, shared) = (&env.config, &env.shared);
         // A replica that leaves eviction to its primary receives evictions as deletions, so it cannot simulate them.
-        let is_on = config.miss_ratio_estimate && enforces_maxmemory(env);
+        // With an SSD tier, the number of keys is not proportional to `maxmemory`, as the estimate assumes.
+        let is_on = config.miss_ratio_estimate && enforces_maxmemory(env) && crate::tier::get().is_none();
         let settings = rules(config).filter(|_| is_on).map(|rules| Settings { maxmemory: config.maxmemory, rules });
         let startup = shared.memory.startup_bytes.load(Ordering::Relaxed) as u64;
         let backlog = if self.logs_for_stream { config.repl_backlog_size } else { 0 };

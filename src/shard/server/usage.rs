@@ -140,11 +140,15 @@ fn write_census(out: &mut Writer<'_>, census: Census, scanned: f64, user: Option
         out.bulk_str(name);
         out.double((value * 1000.0).round() / 1000.0);
     };
+    let has_tier = crate::tier::get().is_some();
     let begin_row = |out: &mut Writer<'_>, fields: usize, name: &[u8], counts: &Counts| {
-        out.map(fields);
+        out.map(fields + usize::from(has_tier));
         out.bulk_str("name");
         out.bulk(name);
-        int(out, "bytes", counts.bytes);
+        int(out, "bytes", (counts.bytes - counts.cold_bytes).max(0.0));
+        if has_tier {
+            int(out, "cold-bytes", counts.cold_bytes);
+        }
     };
     out.map(5);
     double(out, "scanned-share", scanned);
