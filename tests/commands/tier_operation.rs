@@ -4,8 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
+use crate::common::conn::encode_into;
 use crate::common::server::{TempDir, basalt_binary};
-use crate::common::{Launch, info_field, proc, wait_until};
+use crate::common::{Launch, info_field, info_number, proc, wait_until};
+use crate::compression::for_keys;
 use crate::tier::{filled, set, spill_all, start, value};
 
 #[test]
@@ -79,4 +81,28 @@ fn memory_prefixes_and_the_console_cover_cold_values() {
 fn a_cache_with_a_tier_estimates_no_miss_ratio() {
     let (_node, mut conn) = filled(1, &[("maxmemory-policy", "allkeys-lru")]);
     assert_eq!(info_field(&mut conn, "miss_ratio_estimate").unwrap(), "off");
+}
+
+#[test]
+#[cfg_attr(feature = "system-allocator", ignore = "AddressSanitizer keeps freed memory")]
+fn a_replay_waits_for_the_tier_when_short_commands_create_large_values() {
+    // 160 MB of values. Half of the BITOPs span shards, and so take the virtual client.
+    const KEYS: usize = 10_000;
+    for line in ["SETBIT # 127999 1", "BITOP NOT # source"] {
+        let mut node = start(2, &[("tier-size", "256mb"), ("appendonly", "yes"), ("auto-aof-rewrite-percentage", "0")]);
+        let mut conn = node.conn();
+        conn.ok("SETBIT source 127999 1");
+        let replies = for_keys(&mut conn, KEYS, |key, out| {
+            encode_into(out, &Vec::from_iter(line.replace('#', &key.to_string()).split(' ')));
+        });
+        assert_eq!(replies.iter().find(|reply| reply.is_error()), None, "{line}");
+        let before = node.server().peak_rss();
+        node.stop();
+        node.restart();
+        let mut conn = node.conn();
+        wait_until("the file is loaded", || info_number(&mut conn, "loading") == 0);
+        assert_eq!(conn.ok("DBSIZE").int(), KEYS as i64 + 1);
+        let after = node.server().peak_rss();
+        assert!(after < before + (48 << 20), "{line}: {before} bytes to write, {after} to restart");
+    }
 }

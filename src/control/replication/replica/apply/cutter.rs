@@ -173,6 +173,12 @@ impl Cutter {
         reach
     }
 
+    /// Counts the commands of a unit that may store much more than they carry.
+    pub(super) fn count_growing(&self, unit: Unit<'_>) -> usize {
+        let routes = unit.commands().filter_map(|(args, _)| self.routes.find(&args));
+        routes.filter(|route| route.command.growth.is_open_ended()).count()
+    }
+
     fn add_steps(&mut self, unit: Unit<'_>) -> Result<Reach, FollowError> {
         let kind = if matches!(unit, Unit::Block(_)) { StepKind::InBlock } else { StepKind::Command };
         let (mut reach, mut first_arg) = (Reach::Steps, self.spans.len());

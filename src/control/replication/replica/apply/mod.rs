@@ -48,6 +48,9 @@ pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 pub const UNBOUNDED_STEPS: u8 = 8;
 /// The steps that a command counts as if it builds a whole value, as ZUNIONSTORE does.
 pub const NEW_VALUE_STEPS: u8 = 128;
+/// With an SSD tier, the limit on unapplied commands that may store much more than they carry, such as SETBIT. Only the
+/// commands that are still in the stream can wait for the tier.
+pub const MAX_GROWING_COMMANDS: usize = 64;
 /// The limit on stream bytes that shards have not applied yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size at which a stretch, or a message to the virtual client, ends.
@@ -336,8 +339,11 @@ impl Applier {
         let may_share_blocks = !self.conditions.expects_backpressure() && !self.conditions.reports_changes;
         let mut message = ApplyMessage::new(stream.database(), may_share_blocks);
         let (mut riders, max_riders) = (0, if self.slots().owns_all_slots(0) { 0 } else { MAX_RIDERS });
+        let has_tier = crate::tier::get().is_some();
+        let mut growing = 0;
         // An error only ends this loop. A later call meets the same error and reports it.
         while message.bytes() < threshold!(MAX_PIECE_BYTES)
+            && growing < MAX_GROWING_COMMANDS
             && let Ok(Some(unit)) = stream.unit()
         {
             match unit {
@@ -349,6 +355,9 @@ impl Applier {
                     riders = if reach == Reach::Steps { riders + 1 } else { 0 };
                     if riders > max_riders {
                         break;
+                    }
+                    if has_tier {
+                        growing += self.cutter.count_growing(unit);
                     }
                     message.push(unit, reach);
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{FollowError, NEW_VALUE_STEPS, UNBOUNDED_STEPS};
+use super::{FollowError, IN_FLIGHT_UNITS, MAX_GROWING_COMMANDS, NEW_VALUE_STEPS, UNBOUNDED_STEPS};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
@@ -32,7 +32,7 @@ pub(super) struct Route {
     pub shape: Shape,
     pub weight: u8,
     /// The number of steps that each of its steps counts as, in the limits on unapplied work.
-    pub steps: u8,
+    pub steps: u16,
     pub may_fail: bool,
 }
 
@@ -83,11 +83,14 @@ impl Routes {
     }
 }
 
-fn counted_steps(command: &Command) -> u8 {
+fn counted_steps(command: &Command) -> u16 {
     match command.growth {
+        growth if growth.is_open_ended() && crate::tier::get().is_some() => {
+            (IN_FLIGHT_UNITS / MAX_GROWING_COMMANDS) as u16
+        }
         _ if command.cost().is_bounded() => 1,
-        Growth::NewValue => NEW_VALUE_STEPS,
-        Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => UNBOUNDED_STEPS,
+        Growth::NewValue => NEW_VALUE_STEPS.into(),
+        Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => UNBOUNDED_STEPS.into(),
     }
 }
 
