@@ -13,6 +13,7 @@ pub(crate) mod bloom;
 pub(crate) mod clients;
 mod cost;
 mod error;
+pub(crate) mod fetched_keys;
 mod field_options;
 pub(crate) mod generic;
 pub(crate) mod geo;

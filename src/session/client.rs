@@ -83,7 +83,7 @@ impl Connection {
 
 /// The set of reasons why a client's next command cannot run yet. An empty set means that it can.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PauseReason(u16);
+pub(crate) struct PauseReason(u32);
 
 impl PauseReason {
     /// The next command waits for the replies to all earlier commands.
@@ -118,6 +118,8 @@ impl PauseReason {
     pub(crate) const SLICE: PauseReason = PauseReason(1 << 14);
     /// The next command waits for blocked moves, such as BLMOVE, whose sources have received data.
     pub(crate) const DUE_MOVES: PauseReason = PauseReason(1 << 15);
+    /// The next command waits for values from the SSD tier.
+    pub(crate) const FETCH: PauseReason = PauseReason(1 << 16);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
@@ -339,6 +341,8 @@ pub(crate) struct Client {
     pub blocked: Option<Box<Blocked>>,
     /// Whether the next command has already waited with [`PauseReason::DUE_MOVES`].
     pub has_awaited_moves: bool,
+    /// The number of next commands for which the client has already waited with [`PauseReason::FETCH`].
+    pub fetched_commands: u8,
     pub monitor: bool,
     /// Whether the client is subscribed to any channel, pattern or shard channel.
     pub subscribed: bool,
@@ -430,6 +434,7 @@ impl Client {
             paused_by: PauseReason::default(),
             blocked: None,
             has_awaited_moves: false,
+            fetched_commands: 0,
             monitor: false,
             subscribed: false,
             is_subscribing: false,

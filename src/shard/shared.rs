@@ -124,6 +124,8 @@ pub(crate) struct Memory {
     pub(super) adaptive: AdaptiveNode,
     /// The simulation behind the miss ratio estimate. Shards feed it in batches, if its lock is free.
     pub miss_ratio: Arc<Estimator>,
+    /// About when a request last needed a value of the SSD tier in memory, in steady time.
+    pub(super) cold_need_ms: AtomicU64,
 }
 
 /// Scripts and functions.

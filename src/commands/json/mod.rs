@@ -24,7 +24,7 @@ pub(crate) use get::{get, mget, resp};
 pub(crate) use inspect::{arrlen, debug_help, debug_memory, objkeys, objlen, strlen, value_type};
 pub(crate) use merge::merge;
 pub(crate) use scalars::{numincrby, nummultby, numpowby, strappend, toggle};
-pub(crate) use set::{mset, set};
+pub(crate) use set::{is_root, mset, set};
 use smallvec::SmallVec;
 
 use super::{Error, Outcome};

@@ -24,7 +24,7 @@ pub(super) enum Condition {
     IfPresent,
 }
 
-pub(super) fn is_root(path: &[u8]) -> bool {
+pub(crate) fn is_root(path: &[u8]) -> bool {
     matches!(path, b"$" | b".")
 }
 

@@ -1,9 +1,11 @@
 //! Decides which values are in the SSD tier. `spilling.rs` moves them there, and `moving.rs` back or within the file.
+//! `fetching.rs` brings back the values that a waiting request needs.
 //!
 //! Invariants
 //! - Tiering changes no value, so it is not logged, notifies no client and needs no key lock. It skips lent entries.
 //! - A fetched value is installed only if its entry still has the same stub.
 
+mod fetching;
 mod moving;
 mod spilling;
 
@@ -22,6 +24,10 @@ pub(crate) struct Tiering {
     pub is_on: bool,
     /// Whether hashes and packed JSON are spilled too.
     pub takes_collections: bool,
+    /// Whether any hash or document may be cold.
+    pub has_taken_collections: bool,
+    /// Whether a request has needed a cold value in memory in this tick.
+    pub has_needed_cold_value: bool,
     /// The value for which the running command has failed, because its read is deferred.
     pub deferred: Option<Stub>,
     /// The cold bytes that edits have brought into memory in this tick.
@@ -29,6 +35,7 @@ pub(crate) struct Tiering {
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,
     packer: Packer,
+    pins: fetching::Pins,
 }
 
 impl Tiering {

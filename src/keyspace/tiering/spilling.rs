@@ -3,6 +3,7 @@
 //! Neighbours in a table thus become neighbours in the file, so a snapshot reads long runs of records. Loaded values
 //! take this way too. Packing them on arrival would be a quarter cheaper, but their order is that of another table.
 
+use super::fetching::Pins;
 use super::{Hand, MAX_VISITS_PER_STEP, Tiering};
 use crate::base::swarm::rare_path;
 use crate::keyspace::entry::Entry;
@@ -73,7 +74,8 @@ impl Spiller {
 impl Keyspace {
     /// Runs one step of spilling, over this keyspace and a dataset that is being loaded. Returns the bytes spilled.
     pub(crate) fn spill_some(&mut self, tier: &Tier, incoming: Option<&mut Incoming>, now_ms: u64) -> usize {
-        let Tiering { spiller, packer, takes_collections, .. } = &mut self.tiering;
+        let Tiering { spiller, packer, pins, takes_collections, .. } = &mut self.tiering;
+        pins.expire(now_ms);
         if spiller.lap.visits == 0 {
             if spiller.has_candidates() {
                 spiller.expect_candidates();
@@ -85,7 +87,12 @@ impl Keyspace {
         'step: while spiller.lap.visits < max_visits {
             let lap = &mut spiller.lap;
             let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
+                let took_all = spiller.takes_all;
                 spiller.end_lap(now_ms);
+                // Only pinned values are left, and writers wait for their memory.
+                if took_all && spiller.takes_all && tier.is_above_limit() {
+                    *pins = Pins::default();
+                }
                 break;
             };
             let mut spared_bytes = 0;
@@ -93,7 +100,7 @@ impl Keyspace {
                 let Some(len) = entry.spillable_len(*takes_collections) else { continue };
                 if undo_log::needs_in_memory(|| self.hasher.hash(entry.key())) {
                     continue;
-                } else if entry.was_read() && !spiller.takes_all {
+                } else if entry.was_read() && !spiller.takes_all || pins.contains(|| self.hasher.hash(entry.key())) {
                     spared_bytes += len;
                 } else if bytes < MAX_BYTES_PER_STEP
                     && tier.extents.has_room()

@@ -16,6 +16,7 @@ impl KeyView<'_> {
     }
 
     pub(crate) fn take_deferred_stub(&mut self) -> Option<Stub> {
+        self.space.tiering.has_needed_cold_value |= self.space.tiering.deferred.is_some();
         self.space.tiering.deferred.take()
     }
 
@@ -105,6 +106,7 @@ impl KeyView<'_> {
         if self.defers_cold_reads {
             Err(ValueError::Unreadable)
         } else {
+            self.space.tiering.has_needed_cold_value = true;
             stub.read().map_err(|_| ValueError::Unreadable)
         }
     }

@@ -11,6 +11,7 @@ pub(super) mod background;
 pub(super) mod compaction;
 mod compression;
 pub(super) mod eviction;
+pub(super) mod fetching;
 mod hidden;
 mod importing;
 pub(super) mod key_changes;

@@ -158,6 +158,7 @@ impl Data {
     pub(super) fn configure_tier(&mut self, config: &Config) {
         let (tiering, takes_collections) =
             (&mut self.keyspace.tiering, config.tier_collections && tier::get().is_some());
+        tiering.has_taken_collections |= takes_collections;
         if std::mem::replace(&mut tiering.takes_collections, takes_collections) != takes_collections {
             tiering.spiller.expect_candidates();
         }
@@ -266,6 +267,10 @@ impl Data {
         // The tier compares this with all the data, but nothing is spilled for the tracking tables' surplus.
         tier.set_limit_bytes(limit_bytes.saturating_add(super::eviction::surplus_bytes(env)));
         keyspace.tiering.warmed_bytes = 0;
+        let cold_need_ms = &env.shared.memory.cold_need_ms;
+        if std::mem::take(&mut keyspace.tiering.has_needed_cold_value) && cold_need_ms.load(SeqCst) < now_ms {
+            cold_need_ms.store(now_ms, SeqCst);
+        }
         driver.grant_credit();
         // This comes first, because spilling could keep the disk's queue full.
         driver.reclaim(env, keyspace, io);

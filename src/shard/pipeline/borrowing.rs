@@ -76,7 +76,7 @@ impl Borrowing {
 }
 
 /// The complete commands in the first [`RUN_INPUT_BYTES`] of a client's input.
-struct Upcoming<'a> {
+pub(super) struct Upcoming<'a> {
     parser: &'a mut Parser,
     bytes: &'a [u8],
     limits: Limits,
@@ -85,11 +85,11 @@ struct Upcoming<'a> {
 }
 
 impl<'a> Upcoming<'a> {
-    fn new(parser: &'a mut Parser, bytes: &'a [u8], limits: Limits) -> Upcoming<'a> {
+    pub(super) fn new(parser: &'a mut Parser, bytes: &'a [u8], limits: Limits) -> Upcoming<'a> {
         Upcoming { parser, bytes: &bytes[..bytes.len().min(RUN_INPUT_BYTES)], limits, at: 0 }
     }
 
-    fn next_command(&mut self) -> Option<Args<'_>> {
+    pub(super) fn next_command(&mut self) -> Option<Args<'_>> {
         let rest = &self.bytes[self.at..];
         self.parser.reset();
         let Ok(Parsed::Command { consumed }) = self.parser.parse(rest, &self.limits) else {

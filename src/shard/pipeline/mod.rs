@@ -98,6 +98,7 @@ pub(in crate::shard) struct Dispatch {
     /// Reusable buffer for commands parsed ahead.
     lookahead: Option<Box<Lookahead>>,
     pub borrowing: borrowing::Borrowing,
+    probes: admission::fetching::Probes,
     /// When the warning about HTTP requests was last logged.
     http_logged_ms: u64,
 }
@@ -113,6 +114,7 @@ impl Dispatch {
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
             borrowing: Default::default(),
+            probes: Default::default(),
             http_logged_ms: 0,
         }
     }

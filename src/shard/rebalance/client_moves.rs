@@ -290,6 +290,7 @@ impl Shard {
             paused_by: _,
             blocked: _,
             has_awaited_moves: _,
+            fetched_commands: _,
             monitor: _,
             subscribed: _,
             is_subscribing: _,

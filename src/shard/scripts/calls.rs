@@ -198,6 +198,9 @@ impl Shard {
         footprint.enter_log(&mut self.data, call.replicates || self.env.leads_group());
         let response = self.run_handler(data, &call.args, call.reply);
         footprint.leave_log(&mut self.data);
+        if call.reply.has_cold_replies() {
+            self.data.keyspace_mut().tiering.has_needed_cold_value = true;
+        }
         self.dispatch.max_reply_bytes = max_bytes;
         self.metrics.record(data.id, &response);
         self.metrics.stats.counters.nested_commands += 1;

@@ -4,6 +4,7 @@
 use crate::base::write_waits::WaitReason;
 use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
+use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub(crate) struct Gates {
     pub lacks_room: bool,
     /// This shard has recently built a large reply, so reads may need credit.
     pub large_replies: bool,
+    /// The node has an SSD tier, so a command may have to wait for its values.
+    pub tier: bool,
     /// Some keys of this shard are locked.
     pub locks: bool,
     /// The node's role, or the state of its data, may forbid commands.
@@ -52,6 +55,7 @@ impl Gates {
             | self.memory_limit
             | self.full
             | self.large_replies
+            | self.tier
             | self.locks
             | self.guarded
             | self.writers_wait.is_some()
@@ -70,6 +74,7 @@ impl Shard {
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
             large_replies: self.client_memory.large_replies.any(),
+            tier: tier::get().is_some(),
             locks: !self.transactions.lock_table().is_idle(),
             guarded: self.env.may_refuse_commands(),
             lacks_room: self.gates.lacks_room,

@@ -27,6 +27,7 @@
 //! | CLIENT PAUSE, or a write pause of the node | waits, unless a member opens a link | `clients/pauses.rs` |
 //! | a write while the stream has no room | waits | this file |
 //! | a command that may allocate, and has no room yet | waits | `data/eviction/waiting.rs` |
+//! | an edit, block or script whose values may be in the SSD tier | waits | `fetching.rs` |
 //! | a reply that may be large, and has no credit yet | waits | `clients/large_replies.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
@@ -48,6 +49,7 @@
 //! In the usual state a command pays four branches: for due moves, its session, BARRIER and the [`Gates`].
 
 pub(in crate::shard) mod acl;
+pub(super) mod fetching;
 mod gates;
 pub(crate) mod node_state;
 pub(crate) mod redirect;
@@ -208,6 +210,9 @@ impl Shard {
             && (may_write || traits.flags().has(Flags::DENYOOM))
             && self.evictor().waits_for_memory(client, request.demand(client))
         {
+            return Step::Wait;
+        }
+        if self.gates.tier && self.waits_for_fetch(client, request) {
             return Step::Wait;
         }
         if self.waits_for_credit(client, request) {
