@@ -66,7 +66,7 @@ swarm_step() {
 
 check_swarm() {
     swarm_step "swarm: test build" 4800
-    swarm_step "swarm: SSD tier" 7200 BASALT_SWARM_TIER=1 BASALT_SWARM_PARTS=mixed
+    swarm_step "swarm: SSD tier" 7200 BASALT_SWARM_TIER=1 BASALT_SWARM_PARTS=mixed,look-aside
     step "swarm: build" cargo build --release
     swarm_step "swarm: release build" 1200 "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/release/basalt")"
 }

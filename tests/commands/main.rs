@@ -26,6 +26,9 @@ mod scripts;
 mod sorted_sets;
 mod stream_groups;
 mod tier;
+mod tier_budgets;
+mod tier_fetching;
+mod tier_operation;
 mod tracking;
 mod transactions;
 

@@ -11,13 +11,13 @@ use crate::common::{Kind, Node, Rng, data_bytes, free_port, info_number, seed, w
 use crate::compression::{for_keys, random_command};
 
 const MIB: u64 = 1 << 20;
-const MAXMEMORY: u64 = 8 * MIB;
+pub(crate) const MAXMEMORY: u64 = 8 * MIB;
 /// Five times `maxmemory`.
-const KEYS: usize = 10_000;
+pub(crate) const KEYS: usize = 10_000;
 const VALUE_BYTES: usize = 4000;
-const LRU: (&str, &str) = ("maxmemory-policy", "allkeys-lru");
+pub(crate) const LRU: (&str, &str) = ("maxmemory-policy", "allkeys-lru");
 
-fn start(shards: usize, more: &[(&str, &str)]) -> Node {
+pub(crate) fn start(shards: usize, more: &[(&str, &str)]) -> Node {
     let limit = MAXMEMORY.to_string();
     Node::start(
         Kind::Basalt(shards),
@@ -25,12 +25,12 @@ fn start(shards: usize, more: &[(&str, &str)]) -> Node {
     )
 }
 
-fn value(key: usize) -> Vec<u8> {
+pub(crate) fn value(key: usize) -> Vec<u8> {
     format!("{key:08}").repeat(VALUE_BYTES / 8).into_bytes()
 }
 
 /// Returns the number of refused writes.
-fn set(conn: &mut Conn, keys: impl IntoIterator<Item = usize>) -> usize {
+pub(crate) fn set(conn: &mut Conn, keys: impl IntoIterator<Item = usize>) -> usize {
     let keys = Vec::from_iter(keys);
     let replies = for_keys(conn, keys.len(), |n, out| {
         encode_into(out, &[b"SET".to_vec(), keys[n].to_string().into(), value(keys[n])])
@@ -38,7 +38,7 @@ fn set(conn: &mut Conn, keys: impl IntoIterator<Item = usize>) -> usize {
     replies.iter().filter(|reply| reply.is_error()).inspect(|reply| assert!(reply.text().starts_with("OOM"))).count()
 }
 
-fn filled(shards: usize, more: &[(&str, &str)]) -> (Node, Conn) {
+pub(crate) fn filled(shards: usize, more: &[(&str, &str)]) -> (Node, Conn) {
     let node = start(shards, more);
     let mut conn = node.conn();
     assert_eq!(set(&mut conn, 0..KEYS), 0);
@@ -46,18 +46,18 @@ fn filled(shards: usize, more: &[(&str, &str)]) -> (Node, Conn) {
 }
 
 /// Checks the values, and returns the number of keys without one.
-fn count_lost(conn: &mut Conn, keys: Range<usize>) -> usize {
+pub(crate) fn count_lost(conn: &mut Conn, keys: Range<usize>) -> usize {
     let replies = conn.ok(&keys.clone().fold("MGET".to_owned(), |line, key| line + " " + &key.to_string())).items();
     let is_lost = |reply: &Reply| reply.is_nil() || reply.is_error() && reply.text().starts_with("IOERR");
     keys.zip(&replies).for_each(|(key, reply)| assert!(is_lost(reply) || reply.bytes() == value(key), "key {key}"));
     replies.iter().filter(|reply| is_lost(reply)).count()
 }
 
-fn is_cold(conn: &mut Conn, key: usize) -> bool {
+pub(crate) fn is_cold(conn: &mut Conn, key: usize) -> bool {
     conn.ok(&format!("MEMORY USAGE {key}")).int() < 100
 }
 
-fn spill_all(conn: &mut Conn, values: u64) {
+pub(crate) fn spill_all(conn: &mut Conn, values: u64) {
     conn.ok("CONFIG SET maxmemory 1");
     wait_until("all is spilled", || info_number(conn, "tier_values") >= values);
     conn.ok(&format!("CONFIG SET maxmemory {MAXMEMORY}"));
@@ -69,7 +69,7 @@ fn damage_first_record(node: &Node) {
 }
 
 /// Returns the command that creates a packed hash, or a document for an odd key, of about 2.5 KB.
-fn collection(key: usize) -> String {
+pub(crate) fn collection(key: usize) -> String {
     let fields = (0..40).map(|field| (field, format!("v{key:060}")));
     if key.is_multiple_of(2) {
         fields.fold(format!("HSET {key}"), |line, (field, value)| format!("{line} f{field} {value}"))
@@ -188,7 +188,7 @@ fn a_snapshot_of_a_full_file_evicts_few_keys() {
         info_number(&mut conn, "rdb_saves") == 1 && info_number(&mut conn, "rdb_bgsave_in_progress") == 0
     });
     let after = conn.ok("DBSIZE").int();
-    assert!(after > before * 2 / 3, "{after} of {before} keys are left");
+    assert!(after > before * 9 / 10, "{after} of {before} keys are left");
 }
 
 #[test]

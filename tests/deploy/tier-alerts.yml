@@ -32,6 +32,8 @@ tests:
     input_series:
       - {series: 'basalt_tier_full{instance="reclaiming"}', values: 1x17 0 1 0}
       - {series: 'basalt_tier_full{instance="short"}', values: 0x16 1 0x2}
+      - {series: 'basalt_tier_full{instance="cache"}', values: 1x20}
+      - {series: 'redis_instance_info{instance="cache", role="master", maxmemory_policy="allkeys-lru"}', values: 1x20}
       - {series: 'basalt_tier_failing{instance="broken"}', values: 0x17 1x2}
       - {series: 'basalt_tier_failing{instance="short"}', values: 0x19 1}
       - {series: 'basalt_tier_unreadable_total{instance="recent"}', values: 0x15 1x4}

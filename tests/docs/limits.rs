@@ -411,8 +411,27 @@ fn ssd_tier() -> Table {
     Table::new()
         .row(
             "a value that can move to the disk",
-            format!("{} to {}", bytes(tier::MIN_COLD_BYTES), bytes(tier::EXTENT_BYTES / tier::MAX_VALUE_DIVISOR)),
+            format!(
+                "{} to {}, and at most 1/64 of the file",
+                bytes(tier::MIN_COLD_BYTES),
+                bytes(tier::MAX_VALUE_BYTES)
+            ),
             "A shorter or longer value stays in memory.",
+        )
+        .row(
+            "fields of a `hashtable` that can move to the disk",
+            tier::MAX_COLD_FIELDS,
+            "A larger hash stays in memory.",
+        )
+        .row(
+            "live values in the file of a cache",
+            format!("{} %", tier::LIVE_PERCENT),
+            "Keys are evicted in the background.",
+        )
+        .row(
+            "live values in a part of the file that is reclaimed",
+            format!("{} %", tier::MAX_DRAINED_PERCENT),
+            "If all parts are fuller, the file is full.",
         )
         .row(
             "the file",
@@ -425,7 +444,7 @@ fn ssd_tier() -> Table {
             "Further values stay in memory. At `maxmemory`, clients that write [wait](waiting-writers.md).",
         )
         .row(
-            "time in which the disk finishes no write",
+            "time in which the disk finishes no write, or no read",
             format!("{} s", tier::WRITE_STALL_MS / 1000),
             "The tier counts as failing, and writers stop waiting for it.",
         )
@@ -433,6 +452,12 @@ fn ssd_tier() -> Table {
             "cold values that one shard reads at once",
             bytes(tier::MAX_FETCHING_BYTES),
             "Further reads wait in their order.",
+        )
+        .row("retries of an interrupted or short read or write", tier::MAX_IO_RETRIES, "It counts as failed.")
+        .row(
+            "unapplied commands of a primary or a file that may store more than they carry",
+            apply::MAX_GROWING_COMMANDS,
+            "The stream waits.",
         )
 }
 

@@ -145,6 +145,8 @@ fn the_tier_is_checked_without_creating_its_file() {
         let (code, report) = check(&[("a.conf", file)], &["a.conf"]);
         assert!(code == 1 && report[0].starts_with("error: a.conf:1: ") && report[0].contains(reason), "{report:#?}");
     }
-    let (_, report) = check(&[], &["--tier-dir", ".", "--tier-size", "16mb", "--maxmemory", "0"]);
+    let (_, mut report) = check(&[], &["--tier-dir", ".", "--tier-size", "16mb", "--maxmemory", "0"]);
+    // This warning depends on the machine's file system.
+    report.retain(|line| !line.contains("'tier-dir' is on"));
     assert_lines_begin(&report, &["warning: command line:1: The tier stays empty", "The configuration is valid"]);
 }

@@ -194,7 +194,8 @@ impl<'a> Nodes<'a> {
         ];
         lines.extend(plan.fsync.map(|policy| format!("appendonly yes\nappendfsync {policy}")));
         lines.extend(plan.eviction.map(|policy| format!("maxmemory-policy {policy}")));
-        lines.extend(plan.has_tier.then(|| format!("tier-dir .\ntier-size {TIER_BYTES}\ntier-collections yes")));
+        let tier_bytes = plan.budget.map_or(TIER_BYTES, |budget| budget.tier_bytes());
+        lines.extend(plan.has_tier.then(|| format!("tier-dir .\ntier-size {tier_bytes}\ntier-collections yes")));
         lines.extend(plan.budget.map(|budget| format!("maxmemory {}\nproto-max-bulk-len 512mb", budget.maxmemory)));
         lines.extend(plan.has_tls.then(|| self.pki.directives(node.port + 1)));
         match plan.topology {

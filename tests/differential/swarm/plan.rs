@@ -253,7 +253,9 @@ impl Plan {
     }
 
     pub(super) fn extent_bytes(&self) -> i64 {
-        self.thresholds.split(' ').find_map(|it| it.strip_prefix("EXTENT_BYTES=")?.parse().ok()).expect("a tier")
+        let lowered = self.thresholds.split(' ').find_map(|it| it.strip_prefix("EXTENT_BYTES=")?.parse().ok());
+        // A file of this size has no larger extents.
+        (TIER_BYTES / 256).min(lowered.expect("a tier"))
     }
 
     pub(super) fn has_files(&self) -> bool {

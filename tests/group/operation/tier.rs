@@ -66,3 +66,21 @@ fn a_replica_that_cannot_save_does_not_keep_another_from_syncing() {
         unsaved.set("save", "");
     }
 }
+
+#[test]
+fn a_primary_whose_tier_fails_or_hangs_hands_over() {
+    let (group, _) = start_filled();
+    group.set_on_all("group-stall-timeout", "4000");
+    for (faults, work) in [("0 0 1", "DEBUG POPULATE 300 more 4000"), ("100000000 0 0", "BGSAVE")] {
+        let failing = group.settle();
+        let mut conn = group[failing].conn();
+        conn.ok(&format!("DEBUG TIER-FAULTS {faults}"));
+        let count = conn.ok("INCR counter").int();
+        conn.send_raw(format!("{work}\r\n").as_bytes()).unwrap();
+        let successor = &group[group.primary_among(&group.others(failing))];
+        wait_until("the successor serves", || !successor.conn().cmd("SET probe 1").is_error());
+        assert_eq!(successor.conn().ok("INCR counter").int(), count + 1);
+        assert_eq!(successor.conn().ok("GET key:0").bytes().len(), 4000);
+        group[failing].conn().ok("DEBUG TIER-FAULTS 0 0 0");
+    }
+}

@@ -11,15 +11,12 @@ use crate::common::Reply;
 use crate::common::node::Info;
 use crate::generator::words;
 use crate::swarm::checks::eventually;
-use crate::swarm::plan::TIER_BYTES;
 
 /// The share of the capacity that may be evicted beyond twice the bytes written.
 const SLACK_PERCENT: i64 = 5;
 const MIN_FULL_PERCENT: i64 = 90;
 /// Eviction samples keys, so it may meet a few hot ones.
 const MAX_LOST_HOT_KEYS: usize = HOT_KEYS / 10;
-/// The live bytes at which a tier is full.
-const TIER_CAPACITY_BYTES: i64 = TIER_BYTES / 4 * 3;
 /// What the kernel charges to a container for an idle connection.
 const SOCKET_BYTES: i64 = 4 << 10;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(25);
@@ -60,8 +57,13 @@ pub(super) struct Audit<'a> {
     complaints: Vec<String>,
 }
 
+/// Returns the live bytes at which a tier is full.
+fn tier_capacity_bytes(budget: Budget) -> i64 {
+    budget.tier_bytes() / 4 * 3
+}
+
 pub(super) fn capacity_bytes(budget: Budget, has_tier: bool) -> i64 {
-    budget.maxmemory + if has_tier { TIER_CAPACITY_BYTES } else { 0 }
+    budget.maxmemory + if has_tier { tier_capacity_bytes(budget) } else { 0 }
 }
 
 impl<'a> Audit<'a> {
@@ -188,7 +190,7 @@ impl<'a> Audit<'a> {
 
     fn check_fullness(&mut self, limit: i64) {
         let Memory { data_bytes, cold_bytes, .. } = self.memory();
-        if (100 * data_bytes / limit).max(100 * cold_bytes / TIER_CAPACITY_BYTES) < MIN_FULL_PERCENT {
+        if (100 * data_bytes / limit).max(100 * cold_bytes / tier_capacity_bytes(self.app.budget)) < MIN_FULL_PERCENT {
             self.complain(&format!("fullness: the cache has evicted, and holds {} of {}", mib(data_bytes), mib(limit)));
         }
         // The node's own count would pass a cache that slowly fills with anything but items.

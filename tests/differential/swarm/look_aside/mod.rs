@@ -20,15 +20,12 @@ use super::checks;
 use super::client::{Client, Interrupted};
 use super::disturbances::{Disturbance, disturb};
 use super::nodes::{Nodes, PATIENCE};
-use super::plan::{Plan, Topology, half_of, one_of};
+use super::plan::{Plan, Topology, always_has_tier, half_of, one_of};
 use crate::common::{Rng, raise_open_files, skip_part, wait_up_to};
 use crate::generator::{Args, words};
 use audit::Audit;
 use behaviours::{Behaviour, IdlePool, POOL_CONNECTIONS};
 use items::{Class, Item};
-
-/// Whether some seeds have an SSD tier.
-const TRIES_TIER: bool = false;
 
 const MIB: i64 = 1 << 20;
 /// Pairs of a container's limit and `maxmemory`, in MiB.
@@ -49,6 +46,10 @@ pub(super) struct Budget {
 }
 
 impl Budget {
+    pub(super) fn tier_bytes(self) -> i64 {
+        2 * self.maxmemory
+    }
+
     /// Returns the memory in transit on which an application can rely, with all its connections open.
     fn headroom_bytes(self) -> i64 {
         (self.container_bytes / 4 * 3 - 32 * MIB - self.maxmemory).max(self.container_bytes / 16)
@@ -58,7 +59,9 @@ impl Budget {
 /// Chooses nodes with equal settings and the thresholds of a release build.
 pub(super) fn plan(seed: u64) -> Plan {
     let rng = &mut Rng::new(seed);
-    let (container_mib, maxmemory_mib) = rng.pick(BUDGETS);
+    let has_tier = seed % 3 == 2 || always_has_tier();
+    // A tier multiplies the data, so it comes with the small budgets.
+    let (container_mib, maxmemory_mib) = rng.pick(if has_tier { &BUDGETS[..4] } else { BUDGETS });
     let shards = rng.pick(&[1, 2, 4, 8]).min((container_mib - maxmemory_mib) / SHARD_MIB) as usize;
     let (topology, nodes) = rng.pick(&[(Topology::Single, 1), (Topology::Replica, 2)]);
     let policies =
@@ -72,7 +75,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         fsync: rng.chance(5).then_some("everysec"),
         disturbances: half_of(rng, Disturbance::ALL),
         max_value_bytes: (maxmemory_mib * rng.pick(&[1000, 2000])) as usize,
-        has_tier: rng.chance(3) && TRIES_TIER,
+        has_tier,
         ..Plan::plain(seed, &vec![shards; nodes])
     }
 }

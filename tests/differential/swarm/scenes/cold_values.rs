@@ -16,7 +16,8 @@ const ACTIONS: &str = "GET s#;GET s#;GET s#;GET s#;SET s# $;|GET s#;GET s#;GET s
     HGET h# a;HGET h# a;HLEN h#;HGET h# b;DEL h#;HSET h# a $ b 1;|HGET h# a;HGET h# b;HVALS h#;HMGET h# b a;";
 /// These wait for the disk.
 const EDITS: &str = "APPEND s# x;|SETRANGE s# 3 y;|HINCRBY h# b 1;|COPY s# s0 REPLACE;|GETSET s# $;|PERSIST s#;|\
-    EVAL return(redis.call('GET',KEYS[1])) 1 s#;|MULTI;GET s#;HGET h# a;SET s# $;EXEC;";
+    EVAL return(redis.call('GET',KEYS[1])) 1 s#;|EVAL return(redis.call('GET','s#')) 0;|\
+    MULTI;GET s#;HGET h# a;SET s# $;EXEC;";
 
 pub(super) const LATE_FETCHES: Scene = Scene {
     name: "late-fetches",
