@@ -247,3 +247,23 @@ fn large_values_wait_until_their_copies_for_a_replica_fit() {
         }
     });
 }
+
+#[test]
+fn a_slow_upload_does_not_hold_other_large_writes() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 2, "allkeys-lru");
+    fill(&mut conn, 188);
+    let request = encode(&["SET", "slow", &"v".repeat(9 * MIB as usize)]);
+    let (head, mut rest) = request.split_at(8 * MIB as usize);
+    let mut slow = server.conn();
+    slow.send_raw(head).unwrap();
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| assert_eq!(conn.argv(&["SET", "other", &"v".repeat(2_000_000)]), ok()));
+        while !other.is_finished() {
+            slow.send_raw(rest.split_off(..100).expect("the other write ends first")).unwrap();
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    });
+    slow.send_raw(rest).unwrap();
+    assert_eq!(slow.read().unwrap(), ok());
+}

@@ -86,8 +86,12 @@ impl PassHolder {
             // A lone value has all its memory from the first byte on.
             let value_bytes = input.parser.large().map_or(0, |value| value.reserved_bytes());
             let is_lone_value = value_bytes > 0 && request_bytes(input, client) - value_bytes < FIRST_RECEIVE_BYTES;
-            let may_give_way = held_ms >= if is_lone_value { CLOSABLE_AFTER_MS } else { MAX_VALUE_WAIT_MS };
-            return is_unfinished && !(may_give_way && headroom.shortage(value_bytes) == 0);
+            let gives_way = if is_lone_value {
+                held_ms >= CLOSABLE_AFTER_MS
+            } else {
+                held_ms >= MAX_VALUE_WAIT_MS && headroom.shortage(value_bytes) == 0
+            };
+            return is_unfinished && !gives_way;
         }
         if is_unfinished && !client.paused_by.has(PauseReason::PAUSE) {
             return held_ms < CLOSABLE_AFTER_MS || headroom.is_exhausted();

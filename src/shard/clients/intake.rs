@@ -98,7 +98,8 @@ impl ClientMemory {
             && !self.needs_credit(self.logged_bytes(bytes), env.shared.client_count());
         let has_credit = is_ample || self.has_input_credit(env, client, request_bytes(input, client), bytes);
         // Before a value overdraws the headroom, the copies of the previous one get time to reach the replicas.
-        let awaits_copies = bytes > transit::SMALL_BYTES
+        let awaits_copies = self.logs_writes
+            && bytes > transit::SMALL_BYTES
             && self.headroom.shortage(bytes) > 0
             && self.requests.has_new_pass(client.socket, env.now.steady_ms);
         if has_credit && !awaits_copies && self.headroom.admits_value(bytes) && transit::may_allocate(bytes) {
@@ -108,7 +109,7 @@ impl ClientMemory {
             }
             return true;
         }
-        if has_credit && env.now.steady_ms.abs_diff(client.traffic.active_ms) >= MAX_VALUE_WAIT_MS {
+        if has_credit && !awaits_copies && env.now.steady_ms.abs_diff(client.traffic.active_ms) >= MAX_VALUE_WAIT_MS {
             client.output.overflow = Overflow::Headroom;
         }
         if !client.output.overflow.is_some() {
