@@ -267,7 +267,7 @@ directives! {
     tier_dir: OsString = ("tier-dir", [], Kind::Text, "", Start, Memory),
     /// Size of the file in `tier-dir`. Cold values can count on three quarters of it.
     tier_size: u64 = ("tier-size", [], SIZE, "0", Start, Memory),
-    /// Whether small hashes and JSON documents move to the tier too. Editing a cold one makes its shard wait.
+    /// Whether hashes and small JSON documents move to the tier too. Editing a cold one reads all of it.
     tier_collections: bool = ("tier-collections", [], Kind::YesNo, "no", Runtime, Memory),
     /// Whether memory is compacted, so that resident memory stays close to used memory.
     activedefrag: bool = ("activedefrag", [], Kind::YesNo, "yes", Runtime, Memory),
