@@ -267,3 +267,21 @@ fn a_slow_upload_does_not_hold_other_large_writes() {
     slow.send_raw(rest).unwrap();
     assert_eq!(slow.read().unwrap(), ok());
 }
+
+#[test]
+fn the_locks_of_large_requests_leave_no_data_behind() {
+    let server = Server::basalt(&["--shards", "2", "--shards-active", "2"]);
+    let keys: String = (0..1500).map(|key| format!(" {key}")).collect();
+    let block = format!("WATCH w\nMULTI\nEXISTS{keys}\nEXEC\n");
+    let run = |clients: &mut [Conn]| {
+        server.signal(libc::SIGSTOP);
+        clients.iter_mut().for_each(|client| client.send_raw(block.as_bytes()).unwrap());
+        server.signal(libc::SIGCONT);
+        clients.iter_mut().for_each(|client| block.lines().for_each(|_| assert!(!client.read().unwrap().is_error())));
+    };
+    let mut clients = [(); 100].map(|()| server.conn());
+    clients.chunks_mut(1).for_each(run);
+    let before = data_bytes(&mut clients[0]);
+    run(&mut clients);
+    wait_until("the data is as before", || data_bytes(&mut clients[0]) < before + MIB / 2);
+}

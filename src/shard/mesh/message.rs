@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use crate::acl::Denial;
+use crate::base::transit::Transit;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::journal::log::LogBatch;
 use crate::net::Endpoints;
@@ -163,6 +164,7 @@ pub(crate) enum Notice {
     KeysRead {
         keys: Vec<Box<[u8]>>,
         reader: Reader,
+        _transit: Transit,
     },
     /// A client has turned on CLIENT TRACKING with BCAST. `UntracksPrefixes` reverses it.
     TracksPrefixes(SocketId, Settings),
@@ -264,7 +266,7 @@ impl Shard {
             Notice::MonitorLine(line) => {
                 self.monitors.write_to_local_monitors(&self.env, &mut self.clients, &mut self.pubsub, &line)
             }
-            Notice::KeysRead { keys, reader } => {
+            Notice::KeysRead { keys, reader, .. } => {
                 self.tracking.remember_keys(&keys, reader);
                 self.on_tracking_table_grown();
             }

@@ -159,13 +159,17 @@ impl CheckOut {
         self.bytes.extend_from_slice(key);
         let (position, was_moved, lent, visit) = (0, false, false, Borrowed::None);
         self.keys.push(Key { db, hash, start, length: key.len(), changes, position, was_moved, lent, visit });
+        self.count();
+    }
+
+    fn count(&mut self) {
         self.transit.cover([capacity_of(&self.keys), self.bytes.capacity(), self.claims.capacity_bytes()]);
     }
 
     /// Returns a fresh copy of the request, for a retry after its entries were returned.
     pub fn for_retry(&self) -> CheckOut {
         let fresh = |key: &Key| Key { was_moved: false, lent: false, visit: Borrowed::None, ..*key };
-        CheckOut {
+        let mut copy = CheckOut {
             transaction: self.transaction,
             client_shard: self.client_shard,
             can_be_refused: self.can_be_refused,
@@ -174,7 +178,9 @@ impl CheckOut {
             bytes: self.bytes.clone(),
             watched: self.watched.clone(),
             ..CheckOut::new(self.client)
-        }
+        };
+        copy.count();
+        copy
     }
 
     fn use_of(&self, key: &Key) -> KeyUse<'_> {

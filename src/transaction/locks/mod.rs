@@ -263,6 +263,8 @@ pub(crate) struct LockTable<W> {
     /// The indexes of the requests that lock the whole shard.
     whole: Vec<u32>,
     summary: Arc<LockSummary>,
+    /// The total capacity of the requests' lists of keys.
+    listed: usize,
     transit: Transit,
 }
 
@@ -287,6 +289,7 @@ impl<W> LockTable<W> {
             waiting: 0,
             whole: Vec::new(),
             summary,
+            listed: 0,
             transit: Transit::default(),
         }
     }
@@ -474,7 +477,9 @@ impl<W> LockTable<W> {
         let mut missing = self.whole_shard_conflicts(reach);
         let index = self.vacant_index();
         let mut keys = std::mem::take(&mut self.requests[index as usize].keys);
+        self.listed -= keys.capacity();
         collect_keys(claims, &mut keys);
+        self.listed += keys.capacity();
         for (key, mode) in &keys {
             let held = self.keys.entry(*key).or_default().enter(index, *mode);
             missing += usize::from(!held);
@@ -491,14 +496,13 @@ impl<W> LockTable<W> {
         Ticket { index, arrival }
     }
 
-    /// Returns the index of a vacant request entry.
     /// Counts the locks as in transit: their table, and the requests' lists of keys.
     #[inline]
     fn count(&mut self) {
-        let listed = if self.keys.len() > RETAINED_CAPACITY { self.keys.len() } else { 0 };
-        self.transit.cover([self.keys.allocation_size(), listed * size_of::<(LockKey, Mode)>()]);
+        self.transit.cover([self.keys.allocation_size(), self.listed * size_of::<(LockKey, Mode)>()]);
     }
 
+    /// Returns the index of a vacant request entry.
     fn vacant_index(&mut self) -> u32 {
         self.free.pop().unwrap_or_else(|| {
             let reach = Scope { whole: None, writes: false };
@@ -526,7 +530,9 @@ impl<W> LockTable<W> {
         granted[first..].sort_unstable_by_key(|(ticket, _)| ticket.arrival);
 
         keys.clear();
-        keys.shrink_to(RETAINED_CAPACITY);
+        if self.listed > RETAINED_CAPACITY {
+            self.listed -= std::mem::take(&mut keys).capacity();
+        }
         self.requests[ticket.index as usize].keys = keys;
         self.free.push(ticket.index);
         self.active -= 1;
@@ -597,6 +603,7 @@ impl<W> LockTable<W> {
         if self.requests.len() > RETAINED_CAPACITY {
             self.requests = Vec::new();
             self.free = Vec::new();
+            self.listed = 0;
         }
     }
 }

@@ -29,6 +29,7 @@ pub(crate) use output::send_missed_invalidations;
 
 use self::departures::Departures;
 use crate::base::memory;
+use crate::base::transit::{Transit, capacity_of};
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags, keys};
 use crate::resp::Args;
@@ -275,7 +276,9 @@ impl Tracking {
                 continue;
             }
             self.remember_borrowed_reads(data.borrowed(), call.database, &keys, reader);
-            post_notice(io, owner, Notice::KeysRead { keys, reader });
+            let name_bytes: usize = keys.iter().map(|key| memory::good_size(key.len())).sum();
+            let _transit = Transit::of(name_bytes + capacity_of(&keys));
+            post_notice(io, owner, Notice::KeysRead { keys, reader, _transit });
         }
         true
     }
