@@ -327,7 +327,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "commands from the primary that shards have not executed; their size",
-            format!("{}; {}", apply::IN_FLIGHT_UNITS, bytes(apply::IN_FLIGHT_BYTES)),
+            format!("{}; {}", apply::IN_FLIGHT_UNITS, read_ahead(apply::IN_FLIGHT_BYTES)),
             format!(
                 "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a \
                  command. Reads wait for them, so a command of unbounded cost counts {} times, and one like \
@@ -374,7 +374,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "snapshot data that shards have not loaded",
-            bytes(load::IN_FLIGHT_BYTES),
+            read_ahead(load::IN_FLIGHT_BYTES),
             "The socket or file is not read until they catch up.",
         )
         .row(
@@ -459,6 +459,10 @@ fn ssd_tier() -> Table {
             apply::MAX_GROWING_COMMANDS,
             "The stream waits.",
         )
+}
+
+fn read_ahead(most_bytes: usize) -> String {
+    format!("{}, and at most 1/{} of the container", bytes(most_bytes), basalt::base::margin::READ_AHEAD_DIVISOR)
 }
 
 fn groups() -> Table {

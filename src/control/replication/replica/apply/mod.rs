@@ -27,6 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::stream::{Stream, Unit};
+use crate::base::margin::Margin;
 use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::commands::lookup::Commands;
@@ -140,6 +141,7 @@ pub(crate) struct Applier {
     outstanding: VecDeque<Outstanding>,
     in_flight_steps: usize,
     in_flight_bytes: usize,
+    max_in_flight_bytes: usize,
     /// Set when a limit on unapplied steps or bytes is reached. Cleared when both have dropped to half their limits.
     is_full: bool,
     /// The stream offset of the message that the virtual client has not finished, if there is one.
@@ -167,6 +169,7 @@ impl Applier {
             outstanding: VecDeque::new(),
             in_flight_steps: 0,
             in_flight_bytes: 0,
+            max_in_flight_bytes: threshold!(IN_FLIGHT_BYTES).min(Margin::now().read_ahead_bytes()),
             is_full: false,
             message_start: None,
             ready: VecDeque::new(),
@@ -318,7 +321,7 @@ impl Applier {
         Room {
             steps: steps.min(IN_FLIGHT_UNITS - self.in_flight_steps),
             weight,
-            bytes: bytes.min(threshold!(IN_FLIGHT_BYTES) - self.in_flight_bytes),
+            bytes: bytes.min(self.max_in_flight_bytes - self.in_flight_bytes),
         }
     }
 
@@ -329,7 +332,7 @@ impl Applier {
         self.outstanding.push_back(Outstanding { start, steps: totals.steps, bytes, may_fail: totals.may_fail });
         self.in_flight_steps += totals.steps;
         self.in_flight_bytes += bytes;
-        self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= threshold!(IN_FLIGHT_BYTES);
+        self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= self.max_in_flight_bytes;
     }
 
     /// Queues the next units that need the virtual client, and those between them.
@@ -377,7 +380,7 @@ impl Applier {
             self.in_flight_bytes -= stretch.bytes;
         }
         self.is_full &=
-            self.in_flight_steps > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > threshold!(IN_FLIGHT_BYTES) / 2;
+            self.in_flight_steps > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > self.max_in_flight_bytes / 2;
     }
 
     /// Records that the virtual client has run its message.

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use super::cutter::{Cutter, Totals};
-use super::{Applier, Conditions, IN_FLIGHT_BYTES, IN_FLIGHT_UNITS};
-use crate::base::swarm::{rare_path, threshold};
+use super::{Applier, Conditions, IN_FLIGHT_UNITS};
+use crate::base::swarm::rare_path;
 use crate::base::transit::{self, Transit};
 use crate::control::replication::replica::stream::{Stream, scan};
 use crate::journal::backlog::MAX_BLOCK_BYTES;
@@ -104,7 +104,7 @@ impl Applier {
         self.accepts_units()
             && !self.slots().owns_all_slots(0)
             && self.in_flight_steps < IN_FLIGHT_UNITS / 2
-            && self.in_flight_bytes < threshold!(IN_FLIGHT_BYTES) / 2
+            && self.in_flight_bytes < self.max_in_flight_bytes / 2
     }
 
     pub(crate) fn precutter(&self, stream: &Stream) -> Precutter {

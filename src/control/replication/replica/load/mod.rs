@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 
 use tracing::{info, warn};
 
+use crate::base::margin::Margin;
 use crate::base::swarm::threshold;
 use crate::journal::history::{ID_LEN, MAX_OFFSET};
 use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
@@ -242,7 +243,7 @@ impl Loader {
 
     /// Whether feeding must pause until the shards have loaded more.
     pub(crate) fn is_full(&self) -> bool {
-        self.in_flight >= threshold!(IN_FLIGHT_BYTES)
+        self.in_flight >= threshold!(IN_FLIGHT_BYTES).min(Margin::now().read_ahead_bytes())
     }
 
     /// Whether the shards have loaded everything that was posted.
