@@ -59,7 +59,8 @@ impl<'a> Client<'a> {
         let (rng, is_resp3, is_on_replica) = (Rng::new(rng.next()), rng.chance(2), replica && nodes.all.len() > 1);
         let mut client = Client { nodes, conn, rng, is_resp3, is_on_replica, earlier_outages, sent: Vec::new() };
         let hello = client.ask(if is_resp3 { "HELLO 3" } else { "HELLO 2" })?;
-        if !is_on_replica && hello.get("role").is_none_or(|role| role.text() != "master") {
+        let is_primary = node.port == nodes.primary().port && hello.get("role").is_some_and(|it| it.text() == "master");
+        if !is_on_replica && !is_primary {
             return Err(client.interrupt(client.may_see_outage(), 0, "the node is not the primary"));
         }
         Ok(client)

@@ -128,6 +128,10 @@ pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
                 primary.cmd(&format!("CONFIG SET rdb-key-save-delay {}", 1000 / plan.shards[nodes.primary_index()]));
                 primary.cmd("BGSAVE");
             }
+            if nodes.primary_outages.ended() > 0 {
+                // Clients that have stayed since a failover would take the diverged node for the primary.
+                ["normal", "pubsub"].iter().for_each(|kind| _ = replica.cmd(&format!("CLIENT KILL TYPE {kind}")));
+            }
             command_when_loaded(replica, "REPLICAOF NO ONE");
             let writes = "MSET diverged 1 ledger0:1 diverged|DEL ledger0:2 ledger0:3";
             replica.cmd(if matches!(disturbance, FullSync) { "FLUSHALL" } else { one_of(rng, writes) });
