@@ -128,6 +128,7 @@ impl ClientMemory {
         let has_credit = !self.needs_credit(bytes, env.shared.active_shards())
             || self.take_credit(env, client, Need::DeferredRead, bytes);
         if !has_credit {
+            rare_path!("a deferred read waits for credit");
             client.credit.reply = ReplyCredit::Awaited;
             self.await_credit(env, client.socket, Need::DeferredRead, bytes);
         }

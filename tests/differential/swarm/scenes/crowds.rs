@@ -57,6 +57,14 @@ pub(super) const SHORT_HEADROOM: Scene = Scene {
     play: fill_headroom,
 };
 
+pub(super) const SHORT_HEADROOM_IN_ORDER: Scene = Scene {
+    name: "short-headroom-in-order",
+    plan: |seed| Plan { thresholds: "MIN_CREDIT_BYTES=4000".to_owned(), ..Plan::plain(seed, &[3]) },
+    paths: &["a deferred read waits for credit"],
+    min_plays: 2,
+    play: fill_headroom,
+};
+
 pub(super) const PAUSES: Scene = Scene {
     name: "pauses",
     plan: |seed| {

@@ -6,6 +6,7 @@
 
 mod cold_values;
 mod crowds;
+mod late_memory;
 mod retries;
 mod snapshots;
 mod twins;
@@ -39,8 +40,10 @@ pub(super) const ALL: &[Scene] = &[
     crowds::THROTTLED,
     crowds::FULL_MEMORY,
     crowds::SHORT_HEADROOM,
+    crowds::SHORT_HEADROOM_IN_ORDER,
     crowds::PAUSES,
     crowds::LAGGING_REPLICA,
+    late_memory::LATE_MEMORY,
     retries::RETRIES,
     waiting::MOVED_KEYS,
     waiting::SLOW_READERS,

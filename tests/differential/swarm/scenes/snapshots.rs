@@ -18,7 +18,7 @@ use crate::swarm::templates::{SIZED, Templates};
 /// The keys of each database. Small tables move key by key, and large ones in segments.
 const KEYS: [usize; 3] = [600, 2500, 40];
 const THRESHOLDS: &str = "CHUNK_BYTES=2000 TURN_BYTES=500 MIN_LARGE_VALUE_ELEMENTS=20 HUGE_BYTES=20000 \
-    PIECE_BYTES=1000 SCRIPT_KEYS=4 SCRIPT_FETCHES=2 ";
+    PIECE_BYTES=1000 SCRIPT_KEYS=4 SCRIPT_FETCHES=2 KEYS_PER_STEP=8 ";
 const SLOW_DOWN: &str = "CONFIG SET rdb-key-save-delay 30";
 /// A snapshot then lasts until it is hurried.
 const STALL: &str = "CONFIG SET rdb-key-save-delay 1000";
