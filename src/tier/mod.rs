@@ -111,10 +111,15 @@ fn opened() -> &'static Tier {
 /// container or machine is nearly full.
 #[inline]
 pub(crate) fn is_behind() -> bool {
-    let is_in_danger = || memory::data_bytes() > Margin::now().safe_data_bytes();
     get().is_some_and(|tier| {
-        (tier.has_spillers() || tier.queue.is_failing(clock::steady_ms()) && is_in_danger()) && tier.is_above_limit()
+        (tier.has_spillers() || tier.queue.is_failing(clock::steady_ms()) && is_memory_nearly_full())
+            && tier.is_above_limit()
     })
+}
+
+/// Returns whether further data would endanger the container or machine.
+pub(crate) fn is_memory_nearly_full() -> bool {
+    memory::data_bytes() > Margin::now().safe_data_bytes()
 }
 
 /// Returns the size of the cold values.

@@ -163,10 +163,6 @@ impl<T> Reader<T> {
         self.start_waiting();
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
-        self.running.is_empty()
-    }
-
     pub(crate) fn next_done(&mut self) -> Option<(T, Values)> {
         if self.inbox.is_woken.swap(false, SeqCst) {
             while let Some((run, bytes, _transit)) = self.inbox.results.pop() {

@@ -14,6 +14,8 @@ const HASH_LABEL: u8 = 2;
 const HASH_TABLE_LABEL: u8 = 128;
 /// Each read of a cold table builds it anew, which takes about half a millisecond at this size.
 pub const MAX_COLD_FIELDS: usize = 4096;
+/// What a table takes beyond its compact encoding, per field of its rounded count.
+const TABLE_FIELD_BYTES: usize = 48;
 
 impl ValueRef<'_> {
     /// Returns at least the length that the value would have in the tier, if its type may be cold. Fields with an expiry
@@ -67,6 +69,11 @@ impl Stub {
     /// Returns a hash's number of fields, rounded down to a power of two.
     pub(crate) fn rounded_fields(&self) -> Option<usize> {
         self.label().checked_sub(if self.is_table() { HASH_TABLE_LABEL } else { HASH_LABEL }).map(|power| 1 << power)
+    }
+
+    /// Returns about the size that the value has in memory.
+    pub(crate) fn warm_bytes(&self) -> usize {
+        self.len() + self.rounded_fields().filter(|_| self.is_table()).unwrap_or(0) * TABLE_FIELD_BYTES
     }
 
     /// Builds the object for the bytes that were read for this stub, if the value is one.

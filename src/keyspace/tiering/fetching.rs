@@ -76,8 +76,8 @@ impl Keyspace {
             let entry = self.tables[db].entry(place);
             if let Some(stub) = entry.stub() {
                 self.tiering.has_needed_cold_value = true;
-                if stubs.is_empty() || bytes + stub.len() <= max_bytes {
-                    bytes += stub.len();
+                if stubs.is_empty() || bytes + stub.warm_bytes() <= max_bytes {
+                    bytes += stub.warm_bytes();
                     stubs.push(stub.clone());
                     keys.push((db, hash));
                 } else {

@@ -140,9 +140,9 @@ impl Keyspace {
                     None => stub.report_loss(),
                 },
                 Ok(bytes) if is_promotion => {
-                    if bytes.len() <= room_bytes && !entry.is_lent() {
+                    if stub.warm_bytes() <= room_bytes && !entry.is_lent() {
                         rare_path!("a cold value is promoted");
-                        room_bytes -= bytes.len();
+                        room_bytes -= stub.warm_bytes();
                         entry.make_warm(bytes);
                         tiering.spiller.note_stored(bytes.len());
                         self.compressor.request_pass();

@@ -9,6 +9,7 @@ use crate::base::swarm::rare_path;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::{Incoming, Keyspace, undo_log};
 use crate::tier::{self, Tier};
+use crate::types::lazy_free;
 
 /// The bytes that one step spills.
 const MAX_BYTES_PER_STEP: usize = 256 << 10;
@@ -84,6 +85,7 @@ impl Keyspace {
         }
         let loading = incoming.map(Incoming::tables_mut).unwrap_or_default();
         let (max_visits, mut bytes) = (spiller.lap.visits + MAX_VISITS_PER_STEP, 0);
+        let mut freed_bytes = 0;
         'step: while spiller.lap.visits < max_visits {
             let lap = &mut spiller.lap;
             let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
@@ -102,12 +104,14 @@ impl Keyspace {
                     continue;
                 } else if entry.was_read() && !spiller.takes_all || pins.contains(|| self.hasher.hash(entry.key())) {
                     spared_bytes += len;
-                } else if bytes < MAX_BYTES_PER_STEP
+                } else if freed_bytes < MAX_BYTES_PER_STEP
                     && tier.extents.has_room()
-                    && let Some(len) = entry.spill(packer)
+                    && let Some(cold_len) = entry.spill(packer)
                 {
                     rare_path!("a value is spilled");
-                    (bytes, lap.spilled_bytes) = (bytes + len, lap.spilled_bytes + len);
+                    bytes += cold_len;
+                    freed_bytes += len;
+                    lap.spilled_bytes += len;
                 } else {
                     // The next step starts the segment again, because its entries may have moved.
                     break 'step;
@@ -117,6 +121,8 @@ impl Keyspace {
             lap.spared_bytes += spared_bytes;
             (lap.hand, lap.visits) = (next, lap.visits + segment.len() + 1);
         }
+        // A block or script may spill many tables before the background task frees any.
+        lazy_free::keep_pace_with(freed_bytes);
         tier.count_spilled(bytes);
         bytes
     }

@@ -24,7 +24,7 @@ pub(in crate::shard) async fn warm_keys(core: Rc<Core<Shard>>, mut keys: Vec<(us
     if stubs.is_empty() {
         return true;
     }
-    let bytes: usize = stubs.iter().map(Stub::len).sum();
+    let bytes: usize = stubs.iter().map(Stub::warm_bytes).sum();
     let has_room = || core.with(|shard, _| shard.data.has_room_for_fetch(&shard.env, bytes));
     if !has_room() {
         return false;
@@ -49,7 +49,8 @@ impl Data {
     fn has_room_for_fetch(&mut self, env: &Env, bytes: usize) -> bool {
         let (data_bytes, limit_bytes) = self.bytes_and_limit(env);
         let excess_bytes = (data_bytes + bytes).saturating_sub(limit_bytes);
-        let can_spill = tier::get().is_some_and(|tier| tier.can_spill(env.now.steady_ms));
+        let can_spill = tier::get().is_some_and(|tier| tier.can_spill(env.now.steady_ms))
+            && self.keyspace.tiering.spiller.has_candidates();
         let allowed_bytes = if can_spill { limit_bytes / FETCHED_DIVISOR } else { 0 };
         excess_bytes <= allowed_bytes && transit::may_allocate(excess_bytes + 2 * bytes)
     }

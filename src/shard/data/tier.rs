@@ -24,7 +24,7 @@ use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
-use crate::shard::limits::MIN_CREDIT_BYTES;
+use crate::shard::limits::{CLOSABLE_AFTER_MS, MIN_CREDIT_BYTES};
 use crate::shard::orders::Order;
 use crate::shard::pipeline::call::Call;
 use crate::shard::role::Role;
@@ -58,7 +58,7 @@ struct Recipient {
 }
 
 enum Purpose {
-    Reply(Recipient, Reservation),
+    Reply(Recipient, Option<Reservation>),
     Snapshot(ColdWindow),
     Moves(Vec<Move>),
     Task(Sender<Values>),
@@ -89,28 +89,43 @@ pub(super) struct TierDriver {
     is_spiller: bool,
     /// The large fetches for replies that wait for headroom. A client has at most one.
     awaiting_credit: VecDeque<(Recipient, Vec<Stub>)>,
+    /// The number of running fetches with credit, and when the last one began.
+    with_credit: usize,
+    granted_ms: u64,
 }
 
 impl TierDriver {
     fn fetch_for_reply(&mut self, recipient: Recipient, stubs: Vec<Stub>) {
         if total_bytes(&stubs) <= threshold!(MIN_CREDIT_BYTES) {
-            self.reader.fetch(Purpose::Reply(recipient, Reservation::default()), stubs);
+            self.reader.fetch(Purpose::Reply(recipient, None), stubs);
         } else {
             self.awaiting_credit.push_back((recipient, stubs));
             self.grant_credit();
         }
     }
 
-    /// Starts the fetches that have room for their values and their replies. An idle shard needs only some room.
+    /// Starts the fetches that have room for their values and their replies. One at a time may overdraw the headroom.
+    /// If that is critical, one per second does, because the waiting clients may hold it themselves.
     fn grant_credit(&mut self) {
         while let Some((recipient, stubs)) = self.awaiting_credit.pop_front() {
             let (headroom, bytes) = (Headroom::now(), 2 * total_bytes(&stubs));
-            let may_overdraw = self.reader.is_idle() && !headroom.is_critical();
-            match headroom.reserve(bytes).or_else(|| may_overdraw.then(|| headroom.reserve_up_to(bytes))) {
-                Some(credit) => self.reader.fetch(Purpose::Reply(recipient, credit), stubs),
-                None => return self.awaiting_credit.push_front((recipient, stubs)),
+            let now_ms = clock::steady_ms();
+            let may_overdraw =
+                self.with_credit == 0 && (!headroom.is_critical() || now_ms >= self.granted_ms + CLOSABLE_AFTER_MS);
+            let credit = headroom.reserve(bytes).or_else(|| may_overdraw.then(|| headroom.reserve_up_to(bytes)));
+            if credit.is_none() {
+                return self.awaiting_credit.push_front((recipient, stubs));
             }
+            self.with_credit += 1;
+            self.granted_ms = now_ms;
+            self.reader.fetch(Purpose::Reply(recipient, credit), stubs);
         }
+    }
+
+    fn next_done(&mut self) -> Option<(Purpose, Values)> {
+        let (purpose, values) = self.reader.next_done()?;
+        self.with_credit -= usize::from(matches!(purpose, Purpose::Reply(_, Some(_))));
+        Some((purpose, values))
     }
 
     /// Runs a step of this shard's pass, and begins the node's next round when all shards have finished theirs.
@@ -150,8 +165,15 @@ impl Data {
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
         let reader = Reader::new(move || raised.iter().for_each(|signal| signal.raise()));
-        self.tier =
-            Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false, awaiting_credit: VecDeque::new() }));
+        self.tier = Some(Box::new(TierDriver {
+            tier,
+            reader,
+            signal,
+            is_spiller: false,
+            awaiting_credit: VecDeque::new(),
+            with_credit: 0,
+            granted_ms: 0,
+        }));
         self.keyspace.tiering.is_on = true;
     }
 
@@ -192,6 +214,10 @@ impl Data {
                 Writer::new(&mut out, proto).error(written.err().unwrap_or(Error::OutOfMemory).message());
             }
             out.pieces().into_iter().for_each(|piece| reply.extend_from_slice(piece));
+            // Dropping the keyspace would queue a table for lazy freeing, which cannot keep pace with reads.
+            if stub.is_table() {
+                drop(space.view_at(0, now, &policy).take(args.get(1)));
+            }
         };
         Some((stub, Arc::new(render)))
     }
@@ -246,16 +272,24 @@ impl Data {
         cost.reads_one_value() && !self.in_script
     }
 
-    /// Spills as much of what the edits have loaded as the disk takes now.
+    /// Spills as much of what the edits have loaded as the disk takes now. The shard waits for the disk only if the
+    /// container is nearly full, as the edits may read faster than it writes.
     #[cold]
     fn spill_at_once(&mut self) {
-        while let Some(tier) = tier::get().filter(|tier| tier.queue.takes_writes() && tier.extents.has_room())
+        while let Some(tier) =
+            tier::get().filter(|tier| tier.extents.has_room() && !tier.queue.is_failing(clock::steady_ms()))
             && self.keyspace.tiering.warmed_bytes > 0
             && self.keyspace.tiering.spiller.has_candidates()
             && tier.is_above_limit()
         {
-            let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
-            self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
+            if tier.queue.takes_writes() {
+                let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
+                self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
+            } else if tier::is_memory_nearly_full() {
+                std::thread::sleep(TIER_POLL);
+            } else {
+                break;
+            }
         }
     }
 
@@ -309,7 +343,7 @@ impl Shard {
     }
 
     fn deliver_fetches(&mut self) {
-        while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.reader.next_done()) {
+        while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.next_done()) {
             if !matches!(purpose, Purpose::Moves(_)) {
                 values.report_damage();
             }

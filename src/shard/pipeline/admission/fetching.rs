@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use hashbrown::HashSet;
+
 use crate::base::swarm::rare_path;
 use crate::commands::fetched_keys::for_each_fetched_key;
 use crate::commands::{Command, Handler, Server};
@@ -22,6 +24,7 @@ use crate::resp::Args;
 use crate::resp::parser::Parser;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::credit::ReplyCredit;
 use crate::shard::data::fetching::warm_keys;
 use crate::shard::mesh::tasks::ask_task;
 use crate::shard::pipeline::Request;
@@ -92,7 +95,8 @@ impl Shard {
             client.fetched_commands -= 1;
             return false;
         }
-        if client.session.modes.from_primary {
+        // A request that has waited for credit has had its fetch before.
+        if client.session.modes.from_primary || client.credit.reply == ReplyCredit::Granted {
             return false;
         }
         let keyspace = self.data.keyspace();
@@ -173,10 +177,19 @@ fn for_each_key_of_request(
             for_each_key_of_command(keyspace, request.command, request.args, |hash| f(client.session.database, hash))
         }
         Some(multi) if !multi.failed && matches!(request.command.handler, Handler::Server(Server::Exec)) => {
+            let mut read_keys = HashSet::new();
             for queued in &multi.batch.requests {
                 let command = env.commands.get(queued.command);
                 let db = usize::from(queued.origin.database);
-                for_each_key_of_command(keyspace, command, &multi.batch.args(queued), |hash| f(db, hash));
+                let args = multi.batch.args(queued);
+                for_each_key_of_command(keyspace, command, &args, |hash| f(db, hash));
+                // Each deferred read would fetch the whole value anew.
+                if command.cost().reads_one_value() && multi.batch.requests.len() >= MANY_KEYS {
+                    let hash = keyspace.hasher().hash(args.get(1));
+                    if !read_keys.insert(hash.hash) {
+                        f(db, hash);
+                    }
+                }
             }
         }
         Some(_) => {}

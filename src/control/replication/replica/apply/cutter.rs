@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::routes::{Route, Routes, Shape};
 use super::{Conditions, FollowError};
 use crate::base::transit::{Transit, capacity_of};
+use crate::commands::Growth;
 use crate::commands::keys;
 use crate::commands::lookup::Commands;
 use crate::commands::sort::uses_pattern_keys;
@@ -176,7 +177,7 @@ impl Cutter {
     /// Counts the commands of a unit that may store much more than they carry.
     pub(super) fn count_growing(&self, unit: Unit<'_>) -> usize {
         let routes = unit.commands().filter_map(|(args, _)| self.routes.find(&args));
-        routes.filter(|route| route.command.growth.is_open_ended()).count()
+        routes.filter(|route| matches!(route.command.growth, Growth::Padded(_) | Growth::NewValue)).count()
     }
 
     fn add_steps(&mut self, unit: Unit<'_>) -> Result<Reach, FollowError> {

@@ -85,7 +85,7 @@ impl Routes {
 
 fn counted_steps(command: &Command) -> u16 {
     match command.growth {
-        growth if growth.is_open_ended() && crate::tier::get().is_some() => {
+        Growth::Padded(_) | Growth::NewValue if crate::tier::get().is_some() => {
             (IN_FLIGHT_UNITS / MAX_GROWING_COMMANDS) as u16
         }
         _ if command.cost().is_bounded() => 1,
