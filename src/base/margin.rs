@@ -19,9 +19,9 @@ const SOCKET_BYTES: usize = 4 << 10;
 const SOCKET_BUFFER_BYTES: usize = 16 << 10;
 /// All shards' receive buffers take at most this fraction of the limit, which bounds the input of one tick.
 const RECEIVE_DIVISOR: usize = 128;
-/// A primary's stream or a file is read ahead of the shards by at most this fraction of the limit. Those bytes take up to
-/// three times their size, as one shard may store values before another has deleted the keys that made room for them.
-pub const READ_AHEAD_DIVISOR: usize = 64;
+/// One queue of a load, a primary's stream or the SSD tier holds at most this fraction of the limit. With their copies,
+/// those bytes take up to three times their size.
+pub const QUEUE_DIVISOR: usize = 64;
 
 static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 static MEASURED_KERNEL_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -96,8 +96,8 @@ impl Margin {
         self.limit - 2 * (self.limit / MARGIN_DIVISOR)
     }
 
-    pub(crate) fn read_ahead_bytes(self) -> usize {
-        self.limit / READ_AHEAD_DIVISOR
+    pub(crate) fn max_queue_bytes(self) -> usize {
+        self.limit / QUEUE_DIVISOR
     }
 
     pub(crate) fn receive_bytes_per_shard(self, shards: usize) -> usize {

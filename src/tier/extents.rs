@@ -82,11 +82,6 @@ impl Extents {
         self.extent_bytes
     }
 
-    /// Returns how many of these extents make up [`EXTENT_BYTES`].
-    pub(super) fn per_full_size(&self) -> usize {
-        threshold!(EXTENT_BYTES).div_ceil(self.extent_bytes)
-    }
-
     pub(super) fn position_of(&self, number: u32) -> u64 {
         u64::from(number) * self.extent_bytes as u64
     }

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use crossbeam_queue::SegQueue;
 use tracing::{info, warn};
 
-use super::opened;
 use super::reader::Read;
+use super::{EXTENT_BYTES, opened};
 use crate::base::clock;
+use crate::base::margin::Margin;
 use crate::base::swarm::{rare_path, threshold};
 
-/// Spilling pauses while this many extents of the full size wait for the disk.
+/// Spilling pauses while this many extents of the full size wait for the disk, or fewer in a small container.
 pub const MAX_UNWRITTEN_EXTENTS: usize = 16;
 /// A disk that finishes none of its writes, or none of its reads, for this long counts as failing, so that writers stop waiting for it.
 pub const WRITE_STALL_MS: u64 = 5000;
@@ -108,8 +109,9 @@ impl Queue {
     }
 
     pub(crate) fn takes_writes(&self) -> bool {
-        self.writes.count.load(Relaxed) < threshold!(MAX_UNWRITTEN_EXTENTS) * opened().extents.per_full_size()
-            && self.failed.load(Relaxed) == 0
+        let max_bytes = threshold!(MAX_UNWRITTEN_EXTENTS) * threshold!(EXTENT_BYTES);
+        let bytes = self.writes.count.load(Relaxed) * opened().extents.extent_bytes();
+        bytes < max_bytes.min(Margin::now().max_queue_bytes()) && self.failed.load(Relaxed) == 0
     }
 
     /// Returns for how long the reads or the writes have made no progress, if there are any.

@@ -13,6 +13,7 @@ use slab::Slab;
 use super::record::Record;
 use super::{Stub, Unreadable, opened};
 use crate::base::clock;
+use crate::base::margin::Margin;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 
@@ -176,7 +177,7 @@ impl<T> Reader<T> {
     }
 
     fn start_waiting(&mut self) {
-        while self.running_bytes < threshold!(MAX_FETCHING_BYTES)
+        while self.running_bytes < threshold!(MAX_FETCHING_BYTES).min(Margin::now().max_queue_bytes())
             && let Some((purpose, mut values)) = self.waiting.pop_front()
         {
             self.running_bytes += values.total_bytes();

@@ -327,7 +327,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "commands from the primary that shards have not executed; their size",
-            format!("{}; {}", apply::IN_FLIGHT_UNITS, read_ahead(apply::IN_FLIGHT_BYTES)),
+            format!("{}; {}", apply::IN_FLIGHT_UNITS, queue_bytes(apply::IN_FLIGHT_BYTES)),
             format!(
                 "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a \
                  command. Reads wait for them, so a command of unbounded cost counts {} times, and one like \
@@ -374,7 +374,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "snapshot data that shards have not loaded",
-            read_ahead(load::IN_FLIGHT_BYTES),
+            queue_bytes(load::IN_FLIGHT_BYTES),
             "The socket or file is not read until they catch up.",
         )
         .row(
@@ -440,7 +440,7 @@ fn ssd_tier() -> Table {
         )
         .row(
             "values that wait to be written",
-            bytes(tier::MAX_UNWRITTEN_EXTENTS * tier::EXTENT_BYTES),
+            queue_bytes(tier::MAX_UNWRITTEN_EXTENTS * tier::EXTENT_BYTES),
             "Further values stay in memory. At `maxmemory`, clients that write [wait](waiting-writers.md).",
         )
         .row(
@@ -450,7 +450,7 @@ fn ssd_tier() -> Table {
         )
         .row(
             "cold values that one shard reads at once",
-            bytes(tier::MAX_FETCHING_BYTES),
+            queue_bytes(tier::MAX_FETCHING_BYTES),
             "Further reads wait in their order.",
         )
         .row("retries of an interrupted or short read or write", tier::MAX_IO_RETRIES, "It counts as failed.")
@@ -461,8 +461,8 @@ fn ssd_tier() -> Table {
         )
 }
 
-fn read_ahead(most_bytes: usize) -> String {
-    format!("{}, and at most 1/{} of the container", bytes(most_bytes), basalt::base::margin::READ_AHEAD_DIVISOR)
+fn queue_bytes(most_bytes: usize) -> String {
+    format!("{}, and at most 1/{} of the container", bytes(most_bytes), basalt::base::margin::QUEUE_DIVISOR)
 }
 
 fn groups() -> Table {

@@ -169,7 +169,7 @@ impl Applier {
             outstanding: VecDeque::new(),
             in_flight_steps: 0,
             in_flight_bytes: 0,
-            max_in_flight_bytes: threshold!(IN_FLIGHT_BYTES).min(Margin::now().read_ahead_bytes()),
+            max_in_flight_bytes: threshold!(IN_FLIGHT_BYTES).min(Margin::now().max_queue_bytes()),
             is_full: false,
             message_start: None,
             ready: VecDeque::new(),

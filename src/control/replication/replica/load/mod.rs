@@ -243,7 +243,7 @@ impl Loader {
 
     /// Whether feeding must pause until the shards have loaded more.
     pub(crate) fn is_full(&self) -> bool {
-        self.in_flight >= threshold!(IN_FLIGHT_BYTES).min(Margin::now().read_ahead_bytes())
+        self.in_flight >= threshold!(IN_FLIGHT_BYTES).min(Margin::now().max_queue_bytes())
     }
 
     /// Whether the shards have loaded everything that was posted.
