@@ -45,6 +45,7 @@ pub(super) const ALL: &[Scene] = &[
     crowds::LAGGING_REPLICA,
     late_memory::LATE_MEMORY,
     retries::RETRIES,
+    retries::COLD_RETRIES,
     waiting::MOVED_KEYS,
     waiting::SLOW_READERS,
 ];

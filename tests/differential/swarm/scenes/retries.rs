@@ -20,12 +20,22 @@ pub(super) const RETRIES: Scene = Scene {
     paths: &["a script is rolled back"],
     min_plays: 2,
     play: |twins, rng| {
-        restart_scripts(twins, rng);
+        restart_scripts(twins, "", "5 h s z l t", rng);
         change_watched_keys(twins);
     },
 };
 
-fn restart_scripts(twins: &mut Twins, rng: &mut Rng) {
+/// The tier would spill the edited values while a script is suspended.
+pub(super) const COLD_RETRIES: Scene = Scene {
+    name: "cold-retries",
+    plan: |seed| Plan { has_tier: true, thresholds: "MAX_WARM_BYTES=0".to_owned(), ..Plan::plain(seed, &[2]) },
+    paths: &["a script is rolled back", "a value is spilled"],
+    min_plays: 1,
+    play: |twins, rng| restart_scripts(twins, "(function() for n = 1, 1e6 do end return 0 end)(),", "0", rng),
+};
+
+/// `pause` is a Lua expression after the edits. `keys` is what the scripts declare.
+fn restart_scripts(twins: &mut Twins, pause: &str, keys: &str, rng: &mut Rng) {
     let fill = (0..ELEMENTS).map(|n| format!("HSET h {n} 1;SADD s m{n};ZADD z 1 {n};RPUSH l {n};APPEND t {n:040};"));
     twins.run_lines(&format!("FLUSHALL;{}", fill.collect::<String>()));
     for _ in 0..30 {
@@ -34,8 +44,8 @@ fn restart_scripts(twins: &mut Twins, rng: &mut Rng) {
             format!("redis.call('{}'),", edit.replace(' ', "','"))
         };
         // DBSIZE needs the whole node, so the script runs again.
-        let script = format!("return {{{}redis.call('DBSIZE')}}", (0..5).map(call).collect::<String>());
-        twins.run(&[with(words("EVAL"), [script.into_bytes()].into_iter().chain(words("5 h s z l t")))]);
+        let script = format!("return {{{}{pause}redis.call('DBSIZE')}}", (0..5).map(call).collect::<String>());
+        twins.run(&[with(words("EVAL"), [script.into_bytes()].into_iter().chain(words(keys)))]);
     }
     twins.assert_equal(twins.nodes.primary());
 }
