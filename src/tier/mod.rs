@@ -48,13 +48,14 @@ pub(crate) use stub::Stub;
 
 use crate::base::margin::Margin;
 use crate::base::{clock, memory};
-pub use crate::types::cold::MAX_COLD_FIELDS;
 
 #[deprecated(note = "a value may span extents; use `MAX_VALUE_BYTES`")]
 pub const MAX_VALUE_DIVISOR: usize = 4;
 /// The least time between two lines of the log about failed reads.
 const READ_ERROR_LOG_MS: u64 = 10_000;
 
+/// Each read of a cold hash table builds it anew, which takes about half a millisecond at this size.
+pub const MAX_COLD_FIELDS: usize = 4096;
 pub const MIN_SIZE_BYTES: u64 = 16 << 20;
 
 static TIER: OnceLock<Tier> = OnceLock::new();

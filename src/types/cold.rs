@@ -5,15 +5,13 @@
 use super::hash::{Hash, compact};
 use super::value::{StrRef, Value, ValueRef};
 use super::{Kind, Object};
-use crate::tier::{Packer, Stub};
+use crate::tier::{MAX_COLD_FIELDS, Packer, Stub};
 
 const STRING_LABEL: u8 = 0;
 const JSON_LABEL: u8 = 1;
 /// The binary logarithm of the number of fields is added to these.
 const HASH_LABEL: u8 = 2;
 const HASH_TABLE_LABEL: u8 = 128;
-/// Each read of a cold table builds it anew, which takes about half a millisecond at this size.
-pub const MAX_COLD_FIELDS: usize = 4096;
 /// What a table takes beyond its compact encoding, per field of its rounded count.
 const TABLE_FIELD_BYTES: usize = 48;
 
