@@ -38,8 +38,8 @@ use crate::tier;
 const MAX_FETCHED_KEYS: usize = 16 << 10;
 /// The commands of a pipeline that share a fetch.
 const MAX_FETCHED_COMMANDS: u8 = 64;
-/// How long owners are asked after a cold value was needed. Rarer blocking reads take a negligible share of the time.
-const ASKING_MS: u64 = 5000;
+/// How often a shard asks after a cold value was needed. That costs about as much as one blocking read on a slow disk.
+const ASKS_PER_NEED: u32 = 1000;
 /// A request with this many remote keys always asks, because it could stop a shard for as many reads.
 const MANY_KEYS: usize = 16;
 /// Covers all requests of a quiet shard, and costs a busy one nothing noticeable.
@@ -50,6 +50,9 @@ const PROBES_PER_SECOND: u32 = 100;
 pub(in crate::shard) struct Probes {
     second: u64,
     count: u32,
+    /// The node's last need of a cold value, and the requests that may still ask because of it.
+    need_ms: u64,
+    asks_left: u32,
 }
 
 impl Probes {
@@ -59,11 +62,17 @@ impl Probes {
             return false;
         }
         let now_ms = env.now.steady_ms;
-        if remote_keys >= MANY_KEYS || now_ms < env.shared.memory.cold_need_ms.load(Relaxed) + ASKING_MS {
+        let need_ms = env.shared.memory.cold_need_ms.load(Relaxed);
+        if std::mem::replace(&mut self.need_ms, need_ms) != need_ms {
+            self.asks_left = ASKS_PER_NEED;
+        }
+        if remote_keys >= MANY_KEYS || self.asks_left > 0 {
+            self.asks_left = self.asks_left.saturating_sub(1);
             return true;
         }
         if self.second != now_ms / 1000 {
-            *self = Probes { second: now_ms / 1000, count: 0 };
+            self.second = now_ms / 1000;
+            self.count = 0;
         }
         self.count += 1;
         self.count <= PROBES_PER_SECOND

@@ -308,6 +308,9 @@ impl Steps {
     fn push_for_key(&mut self, route: &Route, step: Step, args: &Args<'_>, index: usize) {
         let (owner, slot) = self.locate(args.get(index));
         self.push(route, owner, Step { key: index as u32, slot, ..step });
+        if route.counts_padding {
+            self.totals.steps += route.padding_steps(args);
+        }
     }
 
     #[inline(always)]

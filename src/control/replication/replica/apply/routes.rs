@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{FollowError, IN_FLIGHT_UNITS, MAX_GROWING_COMMANDS, NEW_VALUE_STEPS, UNBOUNDED_STEPS};
+use super::{FollowError, IN_FLIGHT_BYTES, IN_FLIGHT_UNITS, MAX_GROWING_COMMANDS, NEW_VALUE_STEPS, UNBOUNDED_STEPS};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
@@ -33,6 +33,8 @@ pub(super) struct Route {
     pub weight: u8,
     /// The number of steps that each of its steps counts as, in the limits on unapplied work.
     pub steps: u16,
+    /// Whether the length to which it pads a string counts too, because the node has an SSD tier.
+    pub counts_padding: bool,
     pub may_fail: bool,
 }
 
@@ -47,12 +49,14 @@ impl Routes {
     pub(super) fn new(commands: Arc<Commands>) -> Routes {
         let table = (0..commands.count() as u16).map(CommandId).map(|id| {
             let command = commands.get(id);
+            let counts_padding = matches!(command.growth, Growth::Padded(_)) && crate::tier::get().is_some();
             let weight = if command.growth.is_in_place() { STRING_COPY_WEIGHT } else { 1 };
             is_replicated(command).then(|| Route {
                 id,
                 command,
                 shape: shape(command),
                 weight,
+                counts_padding,
                 steps: counted_steps(command),
                 may_fail: may_fail(command),
             })
@@ -83,11 +87,18 @@ impl Routes {
     }
 }
 
+impl Route {
+    /// Returns the further steps for a padded string, which count as its bytes would in the stream.
+    #[inline(never)]
+    pub(super) fn padding_steps(&self, args: &Args<'_>) -> usize {
+        let Growth::Padded(length) = self.command.growth else { return 0 };
+        (length(args) / (IN_FLIGHT_BYTES / IN_FLIGHT_UNITS)).min(IN_FLIGHT_UNITS / MAX_GROWING_COMMANDS)
+    }
+}
+
 fn counted_steps(command: &Command) -> u16 {
     match command.growth {
-        Growth::Padded(_) | Growth::NewValue if crate::tier::get().is_some() => {
-            (IN_FLIGHT_UNITS / MAX_GROWING_COMMANDS) as u16
-        }
+        Growth::NewValue if crate::tier::get().is_some() => (IN_FLIGHT_UNITS / MAX_GROWING_COMMANDS) as u16,
         _ if command.cost().is_bounded() => 1,
         Growth::NewValue => NEW_VALUE_STEPS.into(),
         Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => UNBOUNDED_STEPS.into(),
