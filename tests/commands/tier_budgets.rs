@@ -46,6 +46,24 @@ fn cold_keys_are_evicted_when_their_names_fill_the_memory() {
 }
 
 #[test]
+fn locks_stay_although_all_other_keys_with_an_expiry_are_cold() {
+    let node = start(1, &[("maxmemory-policy", "volatile-ttl")]);
+    let mut conn = node.conn();
+    for_keys(&mut conn, KEYS, |key, out| encode_into(out, &["SETEX", &key.to_string(), "9000", &"v".repeat(1000)]));
+    let locks = || (0..5).map(|key| format!("lock{key}"));
+    locks().for_each(|lock| _ = conn.ok(&format!("SET {lock} 1 NX EX 90000")));
+    for round in 0.. {
+        if info_number(&mut conn, "evicted_keys") > 2000 {
+            break;
+        }
+        let replies =
+            for_keys(&mut conn, 100, |key, out| encode_into(out, &["SET", &format!("{round}:{key:0400}"), "v"]));
+        assert!(!replies.iter().any(Reply::is_error));
+    }
+    assert_eq!(count_present(&mut conn, locks()), 5);
+}
+
+#[test]
 fn a_full_cache_keeps_its_size_promotes_hot_keys_and_fits_into_its_replica() {
     for policy in ["allkeys-lru", "allkeys-random"] {
         let settings = [("tier-size", "32mb"), ("maxmemory-policy", policy)];

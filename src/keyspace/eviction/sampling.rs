@@ -45,7 +45,9 @@ const MAX_BATCH_AGE_MS: u64 = 1000;
 
 /// How often a batch is refilled after dropping the keys that are not wanted as [`Victims`].
 const MAX_REFILLS: usize = 16;
-/// The cold keys that a batch takes if it finds no warm one. The next batch may have more luck.
+/// Warm keys go first while they take this fraction of the memory that the cold keys take.
+const MIN_WARM_DIVISOR: usize = 4;
+/// The victims of a batch that finds too few warm keys. The next batch may have more luck.
 const MAX_LAST_RESORT_VICTIMS: usize = 8;
 
 /// The keys to evict on a node with an SSD tier.
@@ -53,7 +55,7 @@ const MAX_LAST_RESORT_VICTIMS: usize = 8;
 pub(crate) enum Victims {
     #[default]
     Any,
-    /// Keys whose values are in memory. Without those, cold keys with the lowest score, so that other shards go first.
+    /// Keys whose values are in memory. Without those, any keys with the lowest score, so that other shards go first.
     Warm,
     Cold,
 }
@@ -174,22 +176,34 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Replaces the keys that are not among the `aim`, as far as a bounded search finds others.
+    /// Replaces the keys that are not among the `aim`, as far as a bounded search finds others. Warm keys are dropped
+    /// too if they take far less memory than the cold ones, or a few short-lived keys would be the only victims.
     #[inline(never)]
     fn narrow(&mut self, aim: Victims, tables: &'a [Table], rng: &mut Rng, evictable: usize) {
         let wanted = self.len;
         let mut kept = 0;
+        let mut kept_bytes = 0;
+        let mut dropped_bytes = 0;
         for refills in 0..=MAX_REFILLS {
             let unchecked = kept..self.len;
             for index in unchecked {
-                self.keys[kept] = self.keys[index];
-                kept += usize::from(self.keys[kept].is_some_and(|key| aim.include(key.entry)));
+                let Some(key) = self.keys[index] else { continue };
+                if aim.include(key.entry) {
+                    self.keys[kept] = Some(key);
+                    kept += 1;
+                    kept_bytes += key.entry.heap_bytes();
+                } else {
+                    dropped_bytes += key.entry.heap_bytes();
+                }
             }
             self.len = kept.min(wanted);
             if kept >= wanted || refills == MAX_REFILLS {
                 break;
             }
             self.fill(tables, rng, (MAX_SAMPLES - kept).min(evictable), evictable);
+        }
+        if aim == Victims::Warm && kept_bytes < dropped_bytes / MIN_WARM_DIVISOR {
+            self.len = 0;
         }
     }
 
