@@ -11,6 +11,8 @@ use crate::tier::{Stub, UNREADABLE, Unreadable, Values};
 const COLD_PIECE_BYTES: usize = 256 << 10;
 /// A piece ends early once its replies are this many times as long.
 const MAX_PIECE_GROWTH: usize = 4;
+/// The further replies that the last value of a piece may serve, as in a pipeline of GETBITs. Each copies the value.
+const MAX_REUSES: usize = 15;
 
 /// Appends the reply of a deferred read, given the bytes of its value.
 pub(crate) type Render = Arc<dyn Fn(&Stub, &[u8], &mut Vec<u8>) + Send + Sync>;
@@ -63,6 +65,11 @@ impl Out {
         self.buf.extend_from_slice(b"\r\n");
     }
 
+    /// Returns the part of the length that is still on the disk.
+    pub(crate) fn cold_bytes(&self) -> usize {
+        self.attached.iter().map(|(_, part)| if let Attachment::Cold(cold) = part { cold.stub.len() } else { 0 }).sum()
+    }
+
     #[inline]
     pub(crate) fn has_cold_replies(&self) -> bool {
         self.attached.iter().any(|(_, part)| matches!(part, Attachment::Cold(_)))
@@ -76,6 +83,10 @@ impl ColdOutput {
 
     pub(crate) fn len(&self) -> usize {
         self.piece.len() + self.rest.len() - self.from.bytes
+    }
+
+    pub(crate) fn unfetched_bytes(&self) -> usize {
+        self.rest.cold_bytes()
     }
 
     pub(crate) fn take_piece(&mut self) -> Option<Out> {
@@ -102,10 +113,13 @@ impl ColdOutput {
         self.advance_from(self.from.attached);
         // Replies may be far longer than their values. The rest is then fetched again.
         let max_bytes = self.piece.len() + MAX_PIECE_GROWTH * threshold!(COLD_PIECE_BYTES);
-        for (_, value) in values.iter() {
+        let reuses = values.iter().last().into_iter().cycle().take(MAX_REUSES);
+        for (stub, value) in values.iter().chain(reuses) {
             let start = self.piece.buf.len();
-            match &self.rest.attached[self.from.attached].1 {
-                Attachment::Cold(cold) if self.piece.len() < max_bytes => cold.write(&mut self.piece.buf, value),
+            match self.rest.attached.get(self.from.attached) {
+                Some((_, Attachment::Cold(cold))) if cold.stub == *stub && self.piece.len() < max_bytes => {
+                    cold.write(&mut self.piece.buf, value)
+                }
                 _ => break,
             }
             if let [b'-', text @ ..] = &self.piece.buf[start..] {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::clients::memory::ClientTotals;
 use super::data::eviction::{Level, Report};
+use super::data::tier::Overdraft;
 use super::mesh::slow_shards::{BusySince, NoneSlowAt};
 use super::push::pubsub;
 use super::rebalance::add_shards::Request;
@@ -126,6 +127,7 @@ pub(crate) struct Memory {
     pub miss_ratio: Arc<Estimator>,
     /// About when a request last needed a value of the SSD tier in memory, in steady time.
     pub(super) cold_need_ms: AtomicU64,
+    pub(super) cold_overdraft: Overdraft,
 }
 
 /// Scripts and functions.

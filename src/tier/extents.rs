@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crossbeam_queue::ArrayQueue;
 
 use super::file::PAGE_BYTES;
+use crate::base::margin::Margin;
 use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 
@@ -14,6 +15,9 @@ pub const EXTENT_BYTES: usize = 512 << 10;
 /// A small file has smaller extents, down to this size, so that it has this many.
 const MIN_EXTENT_BYTES: usize = 64 << 10;
 const WANTED_EXTENTS: usize = 512;
+/// Each reader of a cold value holds a copy. So a value above the second size takes at most this fraction of the container.
+const CONTAINER_DIVISOR: usize = 256;
+const ALWAYS_COLD_BYTES: usize = 1 << 20;
 /// A stub has 32 bits for the number of its extent.
 const MAX_EXTENTS: usize = u32::MAX as usize;
 /// One round of reclaiming fills at most this fraction of the extents.
@@ -60,6 +64,7 @@ impl Extent {
 pub(crate) struct Extents {
     all: Box<[Extent]>,
     extent_bytes: usize,
+    max_fetched_bytes: usize,
     free: ArrayQueue<u32>,
     /// The number of extents that packers are filling.
     open: AtomicUsize,
@@ -75,7 +80,9 @@ impl Extents {
         let free = ArrayQueue::new(count as usize);
         (0..count).for_each(|number| _ = free.push(number));
         let all = (0..count).map(|_| Extent::default()).collect();
-        Extents { all, extent_bytes, free, open: 0.into(), losses: 0.into() }
+        let max_fetched_bytes =
+            (Margin::now().limit / CONTAINER_DIVISOR).clamp(ALWAYS_COLD_BYTES, super::MAX_VALUE_BYTES);
+        Extents { all, extent_bytes, max_fetched_bytes, free, open: 0.into(), losses: 0.into() }
     }
 
     pub(super) fn extent_bytes(&self) -> usize {
@@ -164,7 +171,7 @@ impl Extents {
 
     /// Returns the size of the longest value. It is no more than a round fills, because spilling needs that much room.
     pub(super) fn max_value_bytes(&self) -> usize {
-        super::MAX_VALUE_BYTES.min(self.round_extents() * self.extent_bytes)
+        self.max_fetched_bytes.min(self.round_extents() * self.extent_bytes)
     }
 
     /// Returns whether a value of any length may be spilled.

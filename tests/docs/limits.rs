@@ -412,7 +412,7 @@ fn ssd_tier() -> Table {
         .row(
             "a value that can move to the disk",
             format!(
-                "{} to {}, and at most 1/64 of the file",
+                "{} to {}; at most 1/64 of the file, and above 1 MiB 1/256 of the container",
                 bytes(tier::MIN_COLD_BYTES),
                 bytes(tier::MAX_VALUE_BYTES)
             ),

@@ -56,7 +56,11 @@ impl Excess {
     fn bytes_of(self, registry: &Registry, Connection { input, client }: &Connection) -> usize {
         match self {
             Excess::Total { .. } => total_bytes(registry, input_bytes(input), client),
-            Excess::Headroom { .. } => request_bytes(input, client) + client.output_bytes(),
+            Excess::Headroom { .. } => {
+                let cold_bytes = client.output.cold.as_ref().map_or(0, |cold| cold.unfetched_bytes());
+                let output_bytes = client.output_bytes().saturating_sub(cold_bytes + client.output.ready.cold_bytes());
+                request_bytes(input, client) + output_bytes
+            }
         }
     }
 

@@ -113,7 +113,7 @@ impl Shard {
             }
         }
         if client.output.cold.is_some()
-            && let Some(piece) = self.data.take_cold_piece(io, client)
+            && let Some(piece) = self.data.take_cold_piece(&self.env, io, client)
         {
             self.begin_send(io, client, piece);
         }

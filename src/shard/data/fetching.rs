@@ -13,6 +13,8 @@ use crate::tier::{self, Stub};
 /// One request may fetch this fraction of `maxmemory`, in equal shares per shard. All requests together may exceed
 /// `maxmemory` by that fraction until spilling has caught up.
 const FETCHED_DIVISOR: usize = 8;
+/// Values are promoted below this percentage of `maxmemory`.
+const PROMOTION_PERCENT: usize = 95;
 /// The largest share, which a shard installs in a few milliseconds.
 const MAX_SHARE_BYTES: usize = 8 << 20;
 
@@ -45,13 +47,25 @@ impl Data {
         (limit_bytes / FETCHED_DIVISOR / env.live.len()).min(MAX_SHARE_BYTES)
     }
 
+    /// Returns the bytes that one batch may promote. A long value needs more than spilling keeps free.
+    pub(super) fn room_for_promotions(&mut self, env: &Env) -> usize {
+        let (data_bytes, limit_bytes) = self.bytes_and_limit(env);
+        match (limit_bytes / 100 * PROMOTION_PERCENT).saturating_sub(data_bytes) {
+            0 => 0,
+            free_bytes => free_bytes.saturating_add(self.allowed_excess(env, limit_bytes)),
+        }
+    }
+
+    /// Returns the bytes that spilling will make up for.
+    fn allowed_excess(&self, env: &Env, limit_bytes: usize) -> usize {
+        let can_spill = tier::get().is_some_and(|tier| tier.can_spill(env.now.steady_ms));
+        if can_spill && self.keyspace.tiering.spiller.has_candidates() { limit_bytes / FETCHED_DIVISOR } else { 0 }
+    }
+
     /// Returns whether `bytes` may become warm. If nothing can be spilled, they must cause neither eviction nor OOM.
     fn has_room_for_fetch(&mut self, env: &Env, bytes: usize) -> bool {
         let (data_bytes, limit_bytes) = self.bytes_and_limit(env);
         let excess_bytes = (data_bytes + bytes).saturating_sub(limit_bytes);
-        let can_spill = tier::get().is_some_and(|tier| tier.can_spill(env.now.steady_ms))
-            && self.keyspace.tiering.spiller.has_candidates();
-        let allowed_bytes = if can_spill { limit_bytes / FETCHED_DIVISOR } else { 0 };
-        excess_bytes <= allowed_bytes && transit::may_allocate(excess_bytes + 2 * bytes)
+        excess_bytes <= self.allowed_excess(env, limit_bytes) && transit::may_allocate(excess_bytes + 2 * bytes)
     }
 }

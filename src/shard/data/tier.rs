@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tracing::warn;
@@ -24,7 +25,7 @@ use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
-use crate::shard::limits::{CLOSABLE_AFTER_MS, MIN_CREDIT_BYTES};
+use crate::shard::limits::MIN_CREDIT_BYTES;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::call::Call;
 use crate::shard::role::Role;
@@ -35,9 +36,8 @@ use crate::tier::{self, Reader, Stub, Tier, Values};
 pub(in crate::shard) const SIGNAL_TOKEN: u32 = 3;
 /// How often work that waits for the tier's writes looks again.
 pub(crate) const TIER_POLL: Duration = Duration::from_millis(1);
-/// Values are spilled above the first percentage of `maxmemory`, and promoted below the second.
+/// Values are spilled above this percentage of `maxmemory`.
 const SPILL_PERCENT: usize = 90;
-const PROMOTION_PERCENT: usize = 95;
 /// The swarm test lowers this, so that it spills without a `maxmemory`.
 const MAX_WARM_BYTES: usize = usize::MAX;
 /// The cold bytes that the edits of one tick may bring into memory before they must make room themselves.
@@ -58,6 +58,7 @@ struct Recipient {
 }
 
 enum Purpose {
+    /// Without a reservation, the fetch holds the [`Overdraft`].
     Reply(Recipient, Option<Reservation>),
     Snapshot(ColdWindow),
     Moves(Vec<Move>),
@@ -89,43 +90,47 @@ pub(super) struct TierDriver {
     is_spiller: bool,
     /// The large fetches for replies that wait for headroom. A client has at most one.
     awaiting_credit: VecDeque<(Recipient, Vec<Stub>)>,
-    /// The number of running fetches with credit, and when the last one began.
-    with_credit: usize,
-    granted_ms: u64,
+}
+
+/// The node's one fetch for a reply that may exceed the headroom.
+#[derive(Default)]
+pub(crate) struct Overdraft {
+    is_taken: AtomicBool,
+    taken_ms: AtomicU64,
+}
+
+impl Overdraft {
+    /// A critical shortage allows one only now and then, in case the waiting clients hold that memory themselves.
+    fn try_take(&self, headroom: Headroom, now_ms: u64) -> bool {
+        let is_due = !headroom.is_critical() || now_ms >= self.taken_ms.load(SeqCst) + MAX_COLD_STALL_MS;
+        let is_granted = is_due && !self.is_taken.swap(true, SeqCst);
+        if is_granted {
+            self.taken_ms.store(now_ms, SeqCst);
+        }
+        is_granted
+    }
 }
 
 impl TierDriver {
-    fn fetch_for_reply(&mut self, recipient: Recipient, stubs: Vec<Stub>) {
+    fn fetch_for_reply(&mut self, env: &Env, recipient: Recipient, stubs: Vec<Stub>) {
         if total_bytes(&stubs) <= threshold!(MIN_CREDIT_BYTES) {
-            self.reader.fetch(Purpose::Reply(recipient, None), stubs);
+            self.reader.fetch(Purpose::Reply(recipient, Some(Reservation::default())), stubs);
         } else {
             self.awaiting_credit.push_back((recipient, stubs));
-            self.grant_credit();
+            self.grant_credit(env);
         }
     }
 
-    /// Starts the fetches that have room for their values and their replies. One at a time may overdraw the headroom.
-    /// If that is critical, one per second does, because the waiting clients may hold it themselves.
-    fn grant_credit(&mut self) {
+    /// Starts the fetches that have room for their values and their replies.
+    fn grant_credit(&mut self, env: &Env) {
         while let Some((recipient, stubs)) = self.awaiting_credit.pop_front() {
-            let (headroom, bytes) = (Headroom::now(), 2 * total_bytes(&stubs));
-            let now_ms = clock::steady_ms();
-            let may_overdraw =
-                self.with_credit == 0 && (!headroom.is_critical() || now_ms >= self.granted_ms + CLOSABLE_AFTER_MS);
-            let credit = headroom.reserve(bytes).or_else(|| may_overdraw.then(|| headroom.reserve_up_to(bytes)));
-            if credit.is_none() {
+            let headroom = Headroom::now();
+            let credit = headroom.reserve(2 * total_bytes(&stubs));
+            if credit.is_none() && !env.shared.memory.cold_overdraft.try_take(headroom, env.now.steady_ms) {
                 return self.awaiting_credit.push_front((recipient, stubs));
             }
-            self.with_credit += 1;
-            self.granted_ms = now_ms;
             self.reader.fetch(Purpose::Reply(recipient, credit), stubs);
         }
-    }
-
-    fn next_done(&mut self) -> Option<(Purpose, Values)> {
-        let (purpose, values) = self.reader.next_done()?;
-        self.with_credit -= usize::from(matches!(purpose, Purpose::Reply(_, Some(_))));
-        Some((purpose, values))
     }
 
     /// Runs a step of this shard's pass, and begins the node's next round when all shards have finished theirs.
@@ -165,15 +170,8 @@ impl Data {
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
         let reader = Reader::new(move || raised.iter().for_each(|signal| signal.raise()));
-        self.tier = Some(Box::new(TierDriver {
-            tier,
-            reader,
-            signal,
-            is_spiller: false,
-            awaiting_credit: VecDeque::new(),
-            with_credit: 0,
-            granted_ms: 0,
-        }));
+        self.tier =
+            Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false, awaiting_credit: VecDeque::new() }));
         self.keyspace.tiering.is_on = true;
     }
 
@@ -240,13 +238,18 @@ impl Data {
 
     /// Takes the next piece of a client's cold output if that may be sent, and fetches the one after it.
     #[cold]
-    pub(in crate::shard) fn take_cold_piece(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Out> {
+    pub(in crate::shard) fn take_cold_piece(
+        &mut self,
+        env: &Env,
+        io: &mut ShardIo,
+        client: &mut Client,
+    ) -> Option<Out> {
         let (driver, cold) = (self.tier.as_mut()?, client.output.cold.as_mut()?);
         let piece = if client.output.sending_bytes == 0 { cold.take_piece() } else { None };
         if cold.len() == 0 {
             client.output.cold = None;
         } else if let Some(stubs) = cold.next_fetch() {
-            driver.fetch_for_reply(Recipient { socket: client.socket, client_id: client.id }, stubs);
+            driver.fetch_for_reply(env, Recipient { socket: client.socket, client_id: client.id }, stubs);
             if !driver.awaiting_credit.is_empty() {
                 io.wake_within(TIER_POLL);
             }
@@ -305,7 +308,7 @@ impl Data {
         if std::mem::take(&mut keyspace.tiering.has_needed_cold_value) && cold_need_ms.load(SeqCst) < now_ms {
             cold_need_ms.store(now_ms, SeqCst);
         }
-        driver.grant_credit();
+        driver.grant_credit(env);
         // This comes first, because spilling could keep the disk's queue full.
         driver.reclaim(env, keyspace, io);
         if is_short && tier.queue.takes_writes() && keyspace.tiering.spiller.has_work(now_ms) && tier.extents.has_room()
@@ -343,23 +346,25 @@ impl Shard {
     }
 
     fn deliver_fetches(&mut self) {
-        while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.next_done()) {
+        while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.reader.next_done()) {
             if !matches!(purpose, Purpose::Moves(_)) {
                 values.report_damage();
             }
             match purpose {
-                Purpose::Reply(Recipient { socket, client_id }, _credit) => {
+                Purpose::Reply(Recipient { socket, client_id }, credit) => {
                     let connection = self.clients.get_mut(socket).filter(|it| it.client.id == client_id);
                     if let Some(cold) = connection.and_then(|it| it.client.output.cold.as_mut()) {
                         cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
+                    if credit.is_none() {
+                        self.env.shared.memory.cold_overdraft.is_taken.store(false, SeqCst);
+                    }
                 }
                 Purpose::Snapshot(window) => self.data.keyspace.return_cold_window(window, values),
                 Purpose::Task(sender) => sender.send(values),
                 Purpose::Moves(moves) => {
-                    let (data_bytes, limit_bytes) = self.data.bytes_and_limit(&self.env);
-                    let room_bytes = (limit_bytes / 100 * PROMOTION_PERCENT).saturating_sub(data_bytes);
+                    let room_bytes = self.data.room_for_promotions(&self.env);
                     let evicts = self.env.role == Role::Primary && self.evictor().may_evict();
                     let is_frozen = self.pauses.is_data_frozen(&self.transactions);
                     let Data { keyspace, policy, importing, .. } = &mut self.data;
