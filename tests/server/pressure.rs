@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::common::conn::{Conn, Reply, encode};
 use crate::common::container::Container;
-use crate::common::{Server, data_bytes, info_number, ok, raise_open_files, wait_until, wait_until_data_fits};
+use crate::common::{Launch, Server, data_bytes, info_number, ok, raise_open_files, wait_until, wait_until_data_fits};
 
 const MIB: u64 = 1 << 20;
 
@@ -118,6 +118,21 @@ fn blocks_that_do_not_fit_side_by_side_all_run() {
 }
 
 /// Stores 1 MB as strings and as a list, and returns the MGET for the strings.
+#[test]
+fn a_long_mget_waits_for_credit_only_if_the_node_has_stored_long_strings() {
+    let writes = [format!("SET long {}", "v".repeat(9000)), "SETRANGE long 9000 x".into()];
+    for (container, write) in Container::of_each_version(128 * MIB).iter().zip(writes) {
+        let server = Launch::basalt().through(&[&container.wrapper()[..], &["env", "BASALT_SWARM="]].concat()).start();
+        let mut conn = server.conn();
+        fill(&mut conn, 1);
+        for (write, waits) in [("SET short value", false), (write.as_str(), true)] {
+            conn.ok(write);
+            conn.ok(&format!("MGET{}", " short".repeat(5000)));
+            assert_eq!(server.log().contains("rare path: a reply waits for credit"), waits);
+        }
+    }
+}
+
 fn store_items(conn: &mut Conn) -> String {
     let value = "v".repeat(4000);
     for key in 0..250 {

@@ -14,7 +14,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::split::Combine;
 use crate::commands::{Flags, Handler, Server};
 use crate::config::ValueCompression;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, max_copied_bytes};
 use crate::resp::{ATTACH_MIN_BYTES, Args};
 use crate::session::batch::Response;
 use crate::session::client::{Client, PauseReason};
@@ -103,7 +103,8 @@ impl ClientMemory {
         for (id, arguments) in commands.filter(|(id, _)| env.commands.get(*id).flags.has(Flags::READONLY)) {
             match dispatch.split(id) {
                 Some(split) if split.combine != Combine::Values => {}
-                Some(_) => bounded_bytes += (arguments - 1) * ATTACH_MIN_BYTES,
+                // The parts and the joined reply each grow by doubling.
+                Some(_) => bounded_bytes += (arguments - 1) * ATTACH_MIN_BYTES.min(4 * max_copied_bytes()),
                 None if dispatch.cost(id).is_bounded() => {
                     bounded_bytes += arguments.saturating_sub(2).max(1) * ATTACH_MIN_BYTES
                 }
