@@ -64,3 +64,6 @@ pub const MESSAGES_A_TICK: usize = MESSAGES_PER_TICK;
 /// Former name of [`HANDSHAKE_TIME_PER_TICK`].
 #[deprecated(note = "use `HANDSHAKE_TIME_PER_TICK`")]
 pub const HANDSHAKE_TIME_A_TICK: Duration = HANDSHAKE_TIME_PER_TICK;
+
+/// The reads of the SSD tier that one shard's ring has in flight.
+pub const MAX_RING_READS: usize = 256;

@@ -276,6 +276,7 @@ impl Service for Shard {
         self.metrics.end_tick();
         self.time_write_waits();
         self.data.schedule_eviction(&self.env, io);
+        self.data.start_cold_reads(&self.env, io);
         let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.

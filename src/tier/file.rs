@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -142,18 +143,28 @@ impl TierFile {
 
     pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let (position, len, wanted) = self.blocks_around(range);
-        with_aligned_buffer(len, |blocks| {
-            self.transfer(len).run(|done| self.file.read_at(&mut blocks[done..], position + done as u64))?;
-            Ok(blocks[wanted].to_vec())
-        })
+        let mut blocks = Blocks::new(len);
+        self.transfer(len).run(|done| self.file.read_at(&mut blocks.bytes_mut()[done..], position + done as u64))?;
+        Ok(blocks.into_part(wanted))
     }
 
     /// Writes `len` bytes of whole blocks, which `fill` provides.
     pub(crate) fn write(&self, position: u64, len: usize, fill: impl FnOnce(&mut [u8])) -> io::Result<()> {
-        with_aligned_buffer(len, |blocks| {
-            fill(blocks);
-            self.transfer(len).run(|done| self.file.write_at(&blocks[done..], position + done as u64))
-        })
+        let mut blocks = Blocks::new(len);
+        fill(blocks.bytes_mut());
+        self.transfer(len).run(|done| self.file.write_at(&blocks.bytes_mut()[done..], position + done as u64))
+    }
+
+    #[cfg(test)]
+    pub(super) fn empty() -> TierFile {
+        let file = File::open("/dev/null").unwrap();
+        TierFile { file, path: PathBuf::new(), block_bytes: SECTOR_BYTES as u64, is_removed: false.into() }
+    }
+}
+
+impl AsRawFd for TierFile {
+    fn as_raw_fd(&self) -> RawFd {
+        self.file.as_raw_fd()
     }
 }
 
@@ -198,10 +209,32 @@ impl Transfer {
     }
 }
 
-fn with_aligned_buffer<R>(len: usize, work: impl FnOnce(&mut [u8]) -> R) -> R {
-    let (mut buffer, _transit) = (vec![0; len + PAGE_BYTES], Transit::of(len + PAGE_BYTES));
-    let start = buffer.as_ptr().align_offset(PAGE_BYTES);
-    work(&mut buffer[start..][..len])
+/// A buffer that is aligned for direct I/O.
+pub(crate) struct Blocks {
+    buffer: Vec<u8>,
+    start: usize,
+    _transit: Transit,
+}
+
+impl Blocks {
+    pub(crate) fn new(len: usize) -> Blocks {
+        // A length that is not whole pages comes from a disk with small sectors.
+        let alignment = if len.is_multiple_of(PAGE_BYTES) { PAGE_BYTES } else { SECTOR_BYTES };
+        let mut buffer = vec![0; len + alignment];
+        let start = buffer.as_ptr().align_offset(alignment);
+        buffer.truncate(start + len);
+        Blocks { buffer, start, _transit: Transit::of(len + alignment) }
+    }
+
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
+        &mut self.buffer[self.start..]
+    }
+
+    pub(crate) fn into_part(mut self, part: Range<usize>) -> Vec<u8> {
+        self.buffer.truncate(self.start + part.end);
+        self.buffer.drain(..self.start + part.start);
+        self.buffer
+    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,8 @@ use crate::base::swarm::{rare_path, threshold};
 
 /// Spilling pauses while this many extents of the full size wait for the disk, or fewer in a small container.
 pub const MAX_UNWRITTEN_EXTENTS: usize = 16;
-/// A disk that finishes none of its writes, or none of its reads, for this long counts as failing, so that writers stop waiting for it.
+/// A disk that finishes none of its writes, or none of its reads, for this long counts as failing, so that writers stop
+/// waiting for it.
 pub const WRITE_STALL_MS: u64 = 5000;
 
 pub(crate) enum Job {
@@ -49,6 +50,22 @@ impl Pending {
     }
 }
 
+/// Counts as a read that waits for the disk, until it is dropped.
+pub(crate) struct PendingRead(());
+
+impl PendingRead {
+    pub(crate) fn begin() -> PendingRead {
+        opened().queue.reads.begin(clock::steady_ms());
+        PendingRead(())
+    }
+}
+
+impl Drop for PendingRead {
+    fn drop(&mut self) {
+        opened().queue.reads.finish(clock::steady_ms());
+    }
+}
+
 /// The senders limit the number of jobs.
 pub(crate) struct Queue {
     sender: flume::Sender<Job>,
@@ -76,18 +93,9 @@ impl Queue {
         }
     }
 
-    fn submit(&self, job: Job) {
+    pub(super) fn submit(&self, job: Job) {
         // The queue has a receiver itself, so this cannot fail.
         _ = self.sender.send(job);
-    }
-
-    pub(super) fn read(&self, read: Read) {
-        self.reads.begin(clock::steady_ms());
-        self.submit(Job::Read(read));
-    }
-
-    pub(super) fn on_read(&self) {
-        self.reads.finish(clock::steady_ms());
     }
 
     pub(super) fn write(&self, extent: u32) {

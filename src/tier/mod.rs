@@ -2,7 +2,7 @@
 //!
 //! The file consists of *extents*, each written once as a whole. A [`Packer`] appends a value to them as one or more
 //! *records*, and returns its [`Stub`]. A [`Reader`] fetches records in the background. Both queue [`Job`]s, which
-//! `runtime/storage.rs` runs. `reclaiming.rs` chooses the extents to empty.
+//! `runtime/storage.rs` runs, but a shard runs short reads itself. `reclaiming.rs` chooses the extents to empty.
 //!
 //! Invariants
 //! - An extent is reused only after its last stub has been dropped, so a stub always names the same bytes.
@@ -33,12 +33,12 @@ pub use extents::{EXTENT_BYTES, LIVE_PERCENT};
 use faults::Faults;
 pub use file::MAX_IO_RETRIES;
 use file::TierFile;
-pub(crate) use file::check_file_system;
+pub(crate) use file::{Blocks, check_file_system};
 use jobs::Queue;
-pub(crate) use jobs::{Job, Write};
+pub(crate) use jobs::{Job, PendingRead, Write};
 pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};
-pub use reader::MAX_FETCHING_BYTES;
-pub(crate) use reader::{Reader, Values};
+pub use reader::{MAX_FETCHING_BYTES, MAX_SHORT_FETCH_BYTES};
+pub(crate) use reader::{Read, Reader, Values};
 pub use reclaiming::MAX_DRAINED_PERCENT;
 use reclaiming::Rounds;
 pub use record::{MAX_VALUE_BYTES, MIN_COLD_BYTES};
@@ -86,21 +86,16 @@ pub(crate) fn check(dir: &Path, size_bytes: u64) -> Result<(), String> {
 pub(crate) fn open(dir: &Path, size_bytes: u64) -> Result<&'static Tier, String> {
     check(dir, size_bytes)?;
     let file = TierFile::create(dir, size_bytes).map_err(|error| file::explain(dir, size_bytes, &error))?;
-    Ok(TIER.get_or_init(|| Tier {
-        file,
-        extents: Extents::new(size_bytes),
-        rounds: Rounds::default(),
-        queue: Queue::new(),
-        faults: Faults::default(),
-        stats: Stats::default(),
-        spillers: AtomicUsize::new(0),
-        limit_bytes: AtomicUsize::new(usize::MAX),
-        next_read_error_ms: AtomicU64::new(0),
-    }))
+    Ok(TIER.get_or_init(|| Tier::new(file, size_bytes)))
 }
 
+/// Returns the process's tier. It is global, because a stub has no room to name it.
 #[inline]
 pub(crate) fn get() -> Option<&'static Tier> {
+    #[cfg(test)]
+    if let Some(tier) = tests::OWN_TIER.get() {
+        return Some(tier);
+    }
     TIER.get()
 }
 
@@ -134,6 +129,20 @@ pub(crate) fn has_lost_values() -> bool {
 }
 
 impl Tier {
+    fn new(file: TierFile, size_bytes: u64) -> Tier {
+        Tier {
+            file,
+            extents: Extents::new(size_bytes),
+            rounds: Rounds::default(),
+            queue: Queue::new(),
+            faults: Faults::default(),
+            stats: Stats::default(),
+            spillers: AtomicUsize::new(0),
+            limit_bytes: AtomicUsize::new(usize::MAX),
+            next_read_error_ms: AtomicU64::new(0),
+        }
+    }
+
     /// Returns whether the file has no room, and reclaiming finds none.
     pub(crate) fn is_full(&self) -> bool {
         self.rounds.is_futile() && !self.extents.has_room()
@@ -174,3 +183,6 @@ impl Tier {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -11,7 +11,7 @@ use crossbeam_queue::SegQueue;
 use slab::Slab;
 
 use super::record::Record;
-use super::{Stub, Unreadable, opened};
+use super::{Job, PendingRead, Stub, Unreadable, opened};
 use crate::base::clock;
 use crate::base::margin::Margin;
 use crate::base::swarm::{rare_path, threshold};
@@ -19,6 +19,8 @@ use crate::base::transit::{Transit, capacity_of};
 
 /// The values that a shard fetches at once. Further fetches wait in their order.
 pub const MAX_FETCHING_BYTES: usize = 4 << 20;
+/// The shard reads a fetch up to this size itself. A longer one would delay its other clients.
+pub const MAX_SHORT_FETCH_BYTES: usize = 128 << 10;
 const MAX_RUN_BYTES: u64 = 256 << 10;
 /// A run includes a gap of up to this many times the next record's length.
 const MAX_GAP_FACTOR: usize = 3;
@@ -42,6 +44,7 @@ impl Values {
         let thread = std::thread::current();
         let mut reader = Reader::new(move || thread.unpark());
         reader.fetch((), stubs);
+        reader.take_short_reads().for_each(Read::queue);
         loop {
             if let Some(((), values)) = reader.next_done() {
                 values.report_damage();
@@ -121,9 +124,20 @@ struct Inbox {
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
+impl Inbox {
+    /// Returns whether the reader has been woken already.
+    fn deliver(&self, run: Run, result: io::Result<Vec<u8>>) -> bool {
+        let bytes = opened().bytes_of_read(result, run.is_retry);
+        let transit = Transit::of(bytes.capacity());
+        self.results.push((run, bytes, transit));
+        self.is_woken.swap(true, SeqCst)
+    }
+}
+
 pub(crate) struct Read {
     run: Run,
     inbox: Arc<Inbox>,
+    pending: Option<PendingRead>,
 }
 
 impl Read {
@@ -131,14 +145,21 @@ impl Read {
         &self.run.range
     }
 
+    /// Passes the read to the storage threads.
+    pub(crate) fn queue(mut self) {
+        self.pending = Some(PendingRead::begin());
+        opened().queue.submit(Job::Read(self));
+    }
+
     pub(crate) fn finish(self, result: io::Result<Vec<u8>>) {
-        opened().queue.on_read();
-        let bytes = opened().bytes_of_read(result, self.run.is_retry);
-        let transit = Transit::of(bytes.capacity());
-        self.inbox.results.push((self.run, bytes, transit));
-        if !self.inbox.is_woken.swap(true, SeqCst) {
+        if !self.inbox.deliver(self.run, result) {
             (self.inbox.wake)();
         }
+    }
+
+    /// Finishes the read on its reader's thread, which needs no wake-up.
+    pub(crate) fn finish_on_shard(self, bytes: Vec<u8>) {
+        self.inbox.deliver(self.run, Ok(bytes));
     }
 }
 
@@ -149,19 +170,32 @@ pub(crate) struct Reader<T> {
     running: Slab<Fetch<T>>,
     running_bytes: usize,
     done: VecDeque<usize>,
+    short_reads: Vec<Read>,
 }
 
 impl<T> Reader<T> {
     /// Any thread calls `wake` when [`Reader::next_done`] has work.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> Reader<T> {
         let inbox = Arc::new(Inbox { results: SegQueue::new(), is_woken: false.into(), wake: Box::new(wake) });
-        Reader { inbox, waiting: VecDeque::new(), running: Slab::new(), running_bytes: 0, done: VecDeque::new() }
+        Reader {
+            inbox,
+            waiting: VecDeque::new(),
+            running: Slab::new(),
+            running_bytes: 0,
+            done: VecDeque::new(),
+            short_reads: Vec::new(),
+        }
     }
 
     pub(crate) fn fetch(&mut self, purpose: T, stubs: Vec<Stub>) {
         let found = stubs.into_iter().map(|stub| (stub, None)).collect();
         self.waiting.push_back((purpose, Values { found, ..Values::default() }));
         self.start_waiting();
+    }
+
+    /// Takes the reads of short fetches, which the caller must start.
+    pub(crate) fn take_short_reads(&mut self) -> impl Iterator<Item = Read> {
+        self.short_reads.drain(..)
     }
 
     pub(crate) fn next_done(&mut self) -> Option<(T, Values)> {
@@ -196,7 +230,7 @@ impl<T> Reader<T> {
 
     /// Reads the longest run at the start of `candidates`, and returns its end.
     fn submit_run(&mut self, fetch: usize, candidates: Range<usize>, is_retry: bool) -> usize {
-        let Fetch { order, pending_runs, .. } = &mut self.running[fetch];
+        let Fetch { order, pending_runs, values, .. } = &mut self.running[fetch];
         let mut members = candidates.start..candidates.start + 1;
         let mut range = order[candidates.start].record.range();
         for Wanted { record, .. } in &order[members.end..candidates.end] {
@@ -208,7 +242,12 @@ impl<T> Reader<T> {
         }
         *pending_runs += 1;
         let (end, run) = (members.end, Run { fetch, members, range, is_retry, began_us: clock::steady_us() });
-        opened().queue.read(Read { run, inbox: self.inbox.clone() });
+        let read = Read { run, inbox: self.inbox.clone(), pending: None };
+        if values.bytes.len() <= threshold!(MAX_SHORT_FETCH_BYTES) && !is_retry {
+            self.short_reads.push(read);
+        } else {
+            read.queue();
+        }
         end
     }
 

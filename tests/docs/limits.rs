@@ -453,6 +453,11 @@ fn ssd_tier() -> Table {
             queue_bytes(tier::MAX_FETCHING_BYTES),
             "Further reads wait in their order.",
         )
+        .row(
+            "a fetch on the shard's own ring; the reads there",
+            format!("{} KiB; {}", tier::MAX_SHORT_FETCH_BYTES >> 10, runtime::MAX_RING_READS),
+            "The tier's threads read instead.",
+        )
         .row("retries of an interrupted or short read or write", tier::MAX_IO_RETRIES, "It counts as failed.")
         .row(
             "unapplied commands of a primary or a file that may store more than they carry",

@@ -4,6 +4,7 @@
 //! The two drivers, [`uring`] and [`epoll`], share the socket table ([`socket_table`]), the mailboxes and this
 //! interface. Dispatching between them costs one branch per socket or listener operation, and none per command.
 
+mod cold_reads;
 mod driver;
 mod epoll;
 mod event;
@@ -30,6 +31,7 @@ use super::ring::{Size, Wait};
 use super::socket::{ReceiveStep, Receiving};
 use super::transport::{Detached, Layer, Transport};
 use crate::resp::Out;
+use crate::tier::{Read, Tier};
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
 use epoll::Epoll;
@@ -214,6 +216,14 @@ impl<M> Io<M> {
     /// keep `fd` open.
     pub fn watch(&mut self, token: u32, fd: RawFd) {
         ask!(&mut self.kernel, driver => driver.watch(token, fd));
+    }
+
+    /// Starts reads of the SSD tier. Call this at the end of every tick, with the time of its start.
+    pub(crate) fn read_cold(&mut self, tier: &Tier, reads: impl Iterator<Item = Read>, tick_ms: u64) {
+        match &mut self.kernel {
+            AnyDriver::Uring(uring) => uring.read_cold(tier, reads, tick_ms),
+            AnyDriver::Epoll(_) => reads.for_each(Read::queue),
+        }
     }
 
     // Sockets

@@ -9,6 +9,7 @@ use std::time::Instant;
 use io_uring::{cqueue, opcode, squeue, types};
 use tracing::warn;
 
+use super::cold_reads::ColdReads;
 use super::driver::{Buffers, Completed, Driver};
 use super::idle::{self, SleepRate};
 use super::socket_table::{SocketTable, tag, untag};
@@ -20,6 +21,7 @@ use crate::runtime::receive_buffers::{BufferTable, ReceiveBuffers};
 use crate::runtime::ring::{BUFFER_GROUP, Ring, Size, Wait};
 use crate::runtime::socket::{Outgoing, ReceiveStep, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
+use crate::tier::{Read, Tier};
 
 /// A multishot receive would take megabytes of the next large value before it is cancelled, and all would be copied.
 const SINGLE_RECEIVES_AFTER_VALUE: u8 = 3;
@@ -39,6 +41,7 @@ enum Op {
     Watch = 7,
     Pause = 8,
     Connect = 9,
+    ReadCold = 10,
 }
 
 fn user_data(op: Op, id: SocketId) -> u64 {
@@ -71,6 +74,7 @@ pub(super) struct Uring {
     /// Sockets whose receive has ended in this tick. They start anew after its events, unless the service stops them.
     ended: Vec<SocketId>,
     watched: Vec<(u32, RawFd)>,
+    cold_reads: ColdReads,
     /// The eventfd through which other executors wake this one when they cannot post a message to its io_uring ring.
     event_fd: RawFd,
     /// Identifies, by user data, the wake-ups that could not be posted to another executor's io_uring ring. Later
@@ -117,6 +121,7 @@ impl Uring {
             starved: VecDeque::new(),
             ended: Vec::new(),
             watched: Vec::new(),
+            cold_reads: ColdReads::default(),
             event_fd,
             failed_ring_wakeups: Vec::new(),
             activity: Activity::new(),
@@ -135,7 +140,7 @@ impl Uring {
     #[inline]
     pub(super) fn plan_sleep(&mut self, open: &SocketTable) -> bool {
         let Some(rate) = &mut self.sleep_rate else { return false };
-        let is_idle = rate.count(Instant::now(), open.sockets().len());
+        let is_idle = rate.count(Instant::now(), open.sockets().len()) && self.cold_reads.is_empty();
         std::mem::replace(&mut self.is_idle, is_idle) != is_idle
     }
 
@@ -158,6 +163,19 @@ impl Uring {
     pub(super) fn submit(&mut self) -> io::Result<()> {
         self.is_entered = false;
         if self.ring.has_queued() { self.ring.enter(Wait::No, 0) } else { Ok(()) }
+    }
+
+    pub(super) fn read_cold(&mut self, tier: &Tier, reads: impl Iterator<Item = Read>, tick_ms: u64) {
+        for read in reads {
+            // A small ring may be replaced, and a read cannot be cancelled. Only the threads simulate a delay.
+            if self.cold_reads.has_room() && self.to_enlarge.is_none() && tier.faults.delay().is_zero() {
+                let (entry, token) = self.cold_reads.begin(tier, read);
+                self.push(entry, token_data(Op::ReadCold, token));
+            } else {
+                read.queue();
+            }
+        }
+        self.cold_reads.check_progress(tick_ms);
     }
 
     /// Replaces a small ring with a full-size ring, and returns whether it did. Call this before adding a socket. If
@@ -200,7 +218,8 @@ impl Uring {
     }
 
     fn push(&mut self, entry: squeue::Entry, data: u64) {
-        // SAFETY: an entry points only to static memory, or to memory that its `Socket` keeps until the completion.
+        // SAFETY: an entry points only to static memory, or to memory that its `Socket` or `ColdReads` keeps until the
+        // completion.
         if let Err(error) = unsafe { self.ring.push(&entry.user_data(data)) } {
             self.fatal_error.get_or_insert(error);
         }
@@ -293,6 +312,10 @@ impl Uring {
                     self.poll(fd, token_data(Op::Watch, token));
                 }
                 if result > 0 { Event::Readable { token: id.index }.into() } else { Completed::Nothing }
+            }
+            op if op == Op::ReadCold as u8 => {
+                self.cold_reads.finish(id.index, result);
+                Completed::Nothing
             }
             op if op == Op::Pause as u8 => {
                 self.listen(open, id.index as usize);

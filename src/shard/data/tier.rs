@@ -149,7 +149,10 @@ impl TierDriver {
             }
         }
         if !tier.queue.takes_writes() && !is_failing {
-            return io.wake_within(TIER_POLL);
+            if keyspace.tiering.mover.finished_round() != Some(tier.rounds.current()) {
+                io.wake_within(TIER_POLL);
+            }
+            return;
         }
         if keyspace.reclaim_some(tier, now_ms) {
             io.tick_again();
@@ -255,6 +258,14 @@ impl Data {
             }
         }
         piece
+    }
+
+    /// Starts the short reads that this tick has asked for.
+    #[inline]
+    pub(in crate::shard) fn start_cold_reads(&mut self, env: &Env, io: &mut ShardIo) {
+        if let Some(driver) = &mut self.tier {
+            io.read_cold(driver.tier, driver.reader.take_short_reads(), env.now.steady_ms);
+        }
     }
 
     pub(super) fn fetch_for_snapshot(&mut self) {

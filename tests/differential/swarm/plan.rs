@@ -90,6 +90,8 @@ pub(super) const TIER_THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_EXTENTS", 10),
     ("MAX_FETCHING_BYTES", 1000),
     ("MAX_MOVED_BYTES", 5000),
+    ("MAX_RING_READS", 2),
+    ("MAX_SHORT_FETCH_BYTES", 1000),
     ("MAX_UNWRITTEN_EXTENTS", 1),
 ];
 

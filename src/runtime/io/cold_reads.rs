@@ -1,0 +1,77 @@
+//! The SSD tier's reads that run on a shard's own ring, which saves two wake-ups per read.
+//!
+//! A read that the ring cannot take, or does not finish in one attempt, goes to the threads of `storage.rs`.
+
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+
+use io_uring::{opcode, squeue, types};
+use slab::Slab;
+
+use crate::base::clock;
+use crate::base::swarm::{rare_path, threshold};
+use crate::runtime::limits::MAX_RING_READS;
+use crate::tier::{Blocks, PendingRead, Read, Tier};
+
+/// The time without a completion after which the reads count towards a stall of the disk. If they counted from their
+/// start, a long command would look like one.
+const OVERDUE_MS: u64 = 100;
+
+struct Running {
+    read: Read,
+    blocks: Blocks,
+    wanted: Range<usize>,
+}
+
+#[derive(Default)]
+pub(super) struct ColdReads {
+    running: Slab<Running>,
+    /// When the current wait for a completion began.
+    waits_since_ms: Option<u64>,
+    overdue: Option<PendingRead>,
+}
+
+impl ColdReads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.running.len() < threshold!(MAX_RING_READS)
+    }
+
+    /// Returns the read's submission entry, and the token for [`ColdReads::finish`]. The buffer lives until then.
+    pub(super) fn begin(&mut self, tier: &Tier, read: Read) -> (squeue::Entry, u32) {
+        let (position, len, wanted) = tier.file.blocks_around(read.range());
+        let mut blocks = Blocks::new(len);
+        let entry = opcode::Read::new(types::Fd(tier.file.as_raw_fd()), blocks.bytes_mut().as_mut_ptr(), len as u32);
+        (entry.offset(position).build(), self.running.insert(Running { read, blocks, wanted }) as u32)
+    }
+
+    #[inline(never)]
+    pub(super) fn finish(&mut self, token: u32, result: i32) {
+        let Running { read, blocks, wanted } = self.running.remove(token as usize);
+        self.waits_since_ms = None;
+        self.overdue = None;
+        if usize::try_from(result).is_ok_and(|len| len >= wanted.end) {
+            rare_path!("a shard reads the tier on its ring");
+            read.finish_on_shard(blocks.into_part(wanted));
+        } else {
+            read.queue();
+        }
+    }
+
+    /// Call this at the end of each tick, with the time at which that collected its completions.
+    pub(super) fn check_progress(&mut self, tick_ms: u64) {
+        if !self.is_empty() && tick_ms > *self.waits_since_ms.get_or_insert_with(clock::steady_ms) + OVERDUE_MS {
+            self.overdue.get_or_insert_with(PendingRead::begin);
+        }
+    }
+}
+
+impl Drop for ColdReads {
+    fn drop(&mut self) {
+        // The disk may write to these buffers even after the ring is closed.
+        self.running.drain().for_each(|running| std::mem::forget(running.blocks));
+    }
+}
