@@ -23,7 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Ctx, Error};
-use crate::keyspace::{Kind, ValueRef};
+use crate::keyspace::{Held, Kind, ValueRef};
 use crate::resp::{OwnedArgs, Writer};
 use crate::types::Object;
 use crate::types::list::compact;
@@ -80,18 +80,16 @@ pub enum ValueView<'a> {
 }
 
 impl<'a> ValueView<'a> {
-    pub fn of(value: ValueRef<'a>, now_ms: u64) -> ValueView<'a> {
+    pub fn of(held: Held<'a>, now_ms: u64) -> ValueView<'a> {
+        // Lists and streams are never cold.
+        let Held::Warm(value) = held else { return ValueView::Other };
         match value {
             ValueRef::Object(Object::Stream(stream)) => {
                 ValueView::Stream { stream, last: stream.log().last_live_id(), now_ms: now_ms as i64 }
             }
             ValueRef::Object(Object::List(list)) => ValueView::List { len: list.len() },
             ValueRef::Packed(Kind::List, bytes) => ValueView::List { len: compact::len(bytes) as u64 },
-            ValueRef::Str(_)
-            | ValueRef::Compressed(_)
-            | ValueRef::Cold(_)
-            | ValueRef::Packed(..)
-            | ValueRef::Object(_) => ValueView::Other,
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
         }
     }
 }

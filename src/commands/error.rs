@@ -16,6 +16,8 @@ pub enum Error {
     NoSuchKey,
     OutOfRange,
     OutOfMemory,
+    /// The value is in the SSD tier. The shard fetches it, and runs the command again for the reply.
+    Deferred,
     /// Any other text, including its code (`ERR ...`). Stored as bytes because it may echo client input.
     Text(Cow<'static, [u8]>),
 }
@@ -65,6 +67,7 @@ impl Error {
             Error::NoSuchKey => b"ERR no such key",
             Error::OutOfRange => b"ERR index out of range",
             Error::OutOfMemory => b"OOM command not allowed when used memory > 'maxmemory'.",
+            Error::Deferred => b"ERR the value was not fetched from the SSD tier",
             Error::Text(text) => text,
         }
     }
@@ -82,6 +85,7 @@ impl From<ValueError> for Error {
         match error {
             ValueError::WrongType => Error::WrongType,
             ValueError::Unreadable => Unreadable.into(),
+            ValueError::Deferred => Error::Deferred,
         }
     }
 }

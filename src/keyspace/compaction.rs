@@ -173,7 +173,9 @@ mod tests {
             let (first, second) = (run_full_pass(&mut space), run_full_pass(&mut space));
             assert!(first > ELEMENTS / 11 * 16 && second < first / 4, "{kind:?}: {first} bytes, then {second}");
             let mut view = space.view(0, 0, &policy);
-            let Some(ValueRef::Object(object)) = view.value(b"large") else { panic!("a large {kind:?}") };
+            let Some(ValueRef::Object(object)) = view.value(b"large").unwrap().warm() else {
+                panic!("a large {kind:?}")
+            };
             assert_eq!(object.len(), ELEMENTS.div_ceil(11));
             for n in (0..ELEMENTS).filter(kept) {
                 assert!(match object {

@@ -1,7 +1,7 @@
 //! Copies of large collections, on which a read can run later and on another shard. They share memory with the key.
 
 use super::entry::Entry;
-use super::{ExpiryMode, KeyHash, KeyView, Keyspace, Policy, Value, ValueRef};
+use super::{ExpiryMode, Held, KeyHash, KeyView, Keyspace, Policy, Value, ValueRef};
 use crate::base::clock::Now;
 use crate::slots::SLOTS;
 use crate::types::lazy_free;
@@ -14,7 +14,7 @@ pub(crate) struct KeyCopy {
 
 impl Drop for KeyCopy {
     fn drop(&mut self) {
-        if let Some(Value::Object(object)) = self.entry.take().filter(|entry| !entry.is_cold()).map(Entry::into_value) {
+        if let Some(Ok(Value::Object(object))) = self.entry.take().map(Entry::into_value) {
             lazy_free::free_clone_later(object);
         }
     }
@@ -26,7 +26,7 @@ pub(crate) struct CopyReader(Box<Keyspace>);
 impl Keyspace {
     pub(crate) fn is_large_collection(&self, db: usize, hash: KeyHash, key: &[u8]) -> bool {
         let table = &self.tables[db];
-        table.find(hash, key).is_some_and(|place| matches!(table.entry(place).value(), ValueRef::Object(_)))
+        table.find(hash, key).is_some_and(|place| matches!(table.entry(place).value(), Held::Warm(ValueRef::Object(_))))
     }
 
     pub(crate) fn copy_key(&mut self, db: usize, hash: KeyHash, key: &[u8]) -> KeyCopy {

@@ -5,35 +5,45 @@
 use std::ops::ControlFlow;
 
 use super::entry::Entry;
-use super::{Keyspace, Policy, StrRef, ValueRef, first_position, slot_at};
+use super::{Held, Keyspace, Policy, StrRef, ValueRef, first_position, slot_at};
 use crate::rdb::{Access, approximate_bytes};
+use crate::tier::Stub;
 
-/// A key that is read for a migration.
+/// A key that is read for a migration. Only the form with a warm value can be serialised.
 #[derive(Clone, Copy)]
-pub(crate) struct Exported<'a> {
+pub(crate) struct Exported<'a, V = ValueRef<'a>> {
     pub db: usize,
     pub key: &'a [u8],
-    pub value: ValueRef<'a>,
+    pub value: V,
     pub expire_at_ms: Option<u64>,
     /// Unknown if the key is read without an eviction policy.
     pub access: Access,
 }
 
-impl<'a> Exported<'a> {
-    pub(super) fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Exported<'a> {
+impl<'a> Exported<'a, Held<'a>> {
+    pub(super) fn of(db: usize, entry: &'a Entry, policy: Option<&Policy>, now_ms: u64) -> Self {
         let access = policy.map_or(Access::Unknown, |policy| policy.saved_access(entry.clock(), now_ms));
         Exported { db, key: entry.key(), value: entry.value(), expire_at_ms: entry.expire_at_ms(), access }
+    }
+
+    /// Returns the key with its warm value, or the stub to fetch.
+    pub(crate) fn warm(self) -> Result<Exported<'a>, &'a Stub> {
+        let Exported { db, key, value, expire_at_ms, access } = self;
+        match value {
+            Held::Warm(value) => Ok(Exported { db, key, value, expire_at_ms, access }),
+            Held::Cold(stub) => Err(stub),
+        }
     }
 
     /// Returns about the size of the key and its serialised value.
     pub(crate) fn approximate_bytes(&self) -> usize {
         let value_bytes = match self.value {
-            ValueRef::Str(StrRef::Int(_)) => size_of::<i64>(),
-            ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes) => bytes.len(),
-            ValueRef::Str(StrRef::Shared(text)) => text.len(),
-            ValueRef::Compressed(text) => text.plain_len(),
-            ValueRef::Cold(stub) => stub.len(),
-            ValueRef::Object(object) => approximate_bytes(object),
+            Held::Warm(ValueRef::Str(StrRef::Int(_))) => size_of::<i64>(),
+            Held::Warm(ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes)) => bytes.len(),
+            Held::Warm(ValueRef::Str(StrRef::Shared(text))) => text.len(),
+            Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
+            Held::Cold(stub) => stub.len(),
+            Held::Warm(ValueRef::Object(object)) => approximate_bytes(object),
         };
         self.key.len() + value_bytes
     }
@@ -50,7 +60,7 @@ impl Keyspace {
         last_slot: u16,
         policy: Option<&Policy>,
         now_ms: u64,
-        mut visit: impl FnMut(u64, Exported<'_>) -> ControlFlow<u64>,
+        mut visit: impl FnMut(u64, Exported<'_, Held<'_>>) -> ControlFlow<u64>,
     ) -> u64 {
         let last = first_position(last_slot.min(self.slots.end_of_run(slot_at(from)) - 1)) | (first_position(1) - 1);
         let tables: Vec<_> = self.tables.iter().enumerate().filter(|(_, table)| table.len() > 0).collect();
@@ -82,7 +92,7 @@ impl Keyspace {
         key: &[u8],
         policy: Option<&Policy>,
         now_ms: u64,
-        mut visit: impl FnMut(Exported<'_>),
+        mut visit: impl FnMut(Exported<'_, Held<'_>>),
     ) {
         let hash = self.hasher.hash(key);
         for (db, table) in self.tables.iter().enumerate() {

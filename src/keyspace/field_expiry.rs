@@ -19,7 +19,7 @@ use super::expiry::{ExpireProgress, ExpiryMode, is_due};
 use super::hash::KeyHash;
 use super::segment::NEVER;
 use super::table::EntryPlace;
-use super::{Keyspace, Kind, NewCollection, ValueRef};
+use super::{Held, Keyspace, Kind, NewCollection, ValueRef};
 use crate::base::relocation::Mover;
 use crate::types::hash::{Hash, compact};
 use crate::types::set::Set;
@@ -168,9 +168,7 @@ pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<Deadline> {
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Set(set)) => set.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Stream(stream)) => stream.idempotency().next_check_ms().map(Deadline::Producers),
-        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
-            None
-        }
+        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
     }
 }
 
@@ -232,7 +230,7 @@ fn take_expired<'n>(
         }
         return if set.is_empty() { RemainingFields::None } else { RemainingFields::Some };
     }
-    let ValueRef::Packed(Kind::Hash, bytes) = entry.value() else { return RemainingFields::Some };
+    let Held::Warm(ValueRef::Packed(Kind::Hash, bytes)) = entry.value() else { return RemainingFields::Some };
     let mut rest = bytes.to_vec();
     compact::expire(&mut rest, now_ms, |field| gone.push(field.text(&mut [0; _])));
     if compact::len(&rest) == 0 {

@@ -8,7 +8,7 @@ use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
 use super::space::Garbage;
 use super::table::Table;
-use super::{Exported, Keyspace, Kind, NameQueue, NewCollection, NewStr, ValueRef};
+use super::{Exported, Held, Keyspace, Kind, NameQueue, NewCollection, NewStr, ValueRef};
 use crate::rdb::Access;
 use crate::slots::SlotSet;
 use crate::types::Object;
@@ -33,7 +33,7 @@ pub struct Duplicate;
 #[derive(Clone, Copy)]
 pub(crate) enum MergedKey<'a> {
     Removed { db: usize, key: &'a [u8] },
-    Stored(Exported<'a>),
+    Stored(Exported<'a, Held<'a>>),
 }
 
 impl Incoming {
@@ -125,7 +125,7 @@ impl Incoming {
             entry.make_warm(&bytes);
         }
         let due_before = entry.field_expiry();
-        if let ValueRef::Packed(kind, bytes) = entry.value() {
+        if let Held::Warm(ValueRef::Packed(kind, bytes)) = entry.value() {
             let object = Box::new(unpack(kind, bytes));
             let expire_at_ms = entry.expire_at_ms();
             entry.assign_collection(NewCollection::Object(object), expire_at_ms);

@@ -53,8 +53,8 @@ pub mod usage;
 mod view;
 
 pub use crate::types::value::{
-    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, Value, ValueError,
-    ValueRef,
+    CollectionMut, CollectionRef, DetachedValue, Expiry, Held, Kind, Meta, NewCollection, NewStr, StrRef, Value,
+    ValueError, ValueRef,
 };
 pub use borrowed::Borrowed;
 pub use changes::{Change, ChangeKind, Changes, EventClass, EventDetails};

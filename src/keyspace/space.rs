@@ -22,7 +22,7 @@ use super::tiering::Tiering;
 use super::usage::Watch;
 use crate::base::clock::Now;
 use crate::slots::{SLOTS, SlotSet, slot_of};
-use crate::types::value::{Kind, ValueRef};
+use crate::types::value::{Held, Kind, ValueRef};
 
 /// Number of expired keys that RANDOMKEY may draw before it falls back to a linear search for a live one.
 const MAX_RANDOM_KEY_ATTEMPTS: usize = 100;
@@ -276,7 +276,7 @@ impl Keyspace {
 
     /// Returns a key's type and value, or `None` if it is absent or expired. Removes nothing, so the caller need not
     /// hold the key's lock.
-    pub fn peek(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> Option<(Kind, ValueRef<'_>)> {
+    pub fn peek(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> Option<(Kind, Held<'_>)> {
         let table = &self.tables[db];
         let entry = table.entry(table.find(hash, key)?);
         (!entry.is_due(now_ms)).then(|| (entry.kind(), entry.value()))
@@ -289,9 +289,9 @@ impl Keyspace {
         match table.find(hash, key).map(|place| table.entry(place)) {
             Some(entry) if entry.is_lent() => None,
             Some(entry) => Some(match entry.value() {
-                ValueRef::Compressed(text) => text.plain_len(),
-                ValueRef::Cold(stub) => stub.len(),
-                ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => entry.heap_bytes(),
+                Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
+                Held::Cold(stub) => stub.len(),
+                Held::Warm(ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_)) => entry.heap_bytes(),
             }),
             None => Some(0),
         }
@@ -378,7 +378,7 @@ impl Keyspace {
         cursor: u64,
         budget: usize,
         now_ms: u64,
-        mut visit: impl FnMut(&[u8], super::ValueRef<'_>, Option<u64>),
+        mut visit: impl FnMut(&[u8], Held<'_>, Option<u64>),
     ) -> Next {
         self.walk(db, cursor, SLOTS, budget, |entry| {
             if !entry.is_due(now_ms) {

@@ -5,7 +5,7 @@
 //! writes to large values need no image: see `undo_log.rs`.
 
 use super::entry::Entry;
-use super::{KeyHash, Keyspace, StrRef, ValueRef};
+use super::{Held, KeyHash, Keyspace, StrRef, ValueRef};
 use crate::types::retired;
 
 /// Length from which a string is too expensive to copy for a single write.
@@ -59,7 +59,7 @@ impl Keyspace {
         hash: KeyHash,
         key: &[u8],
         now_ms: u64,
-    ) -> Option<(ValueRef<'_>, Option<u64>)> {
+    ) -> Option<(Held<'_>, Option<u64>)> {
         let entry = self.tables[db].entry(self.tables[db].find(hash, key)?);
         (!has_due(entry, now_ms)).then(|| (entry.value(), entry.expire_at_ms()))
     }
@@ -71,11 +71,12 @@ impl Keyspace {
         let Some(place) = table.find(hash, key) else { return Some(BeforeImage { db, hash, entry: None }) };
         let entry = table.entry_mut(place);
         let cost = match entry.value() {
-            ValueRef::Str(StrRef::Inline(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            ValueRef::Str(StrRef::Shared(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            ValueRef::Compressed(text) if text.plain_len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => UndoCost::Small,
-            ValueRef::Object(_) => UndoCost::Collection,
+            Held::Warm(ValueRef::Str(StrRef::Inline(text))) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
+            Held::Warm(ValueRef::Str(StrRef::Shared(text))) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
+            Held::Warm(ValueRef::Compressed(text)) if text.plain_len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
+            Held::Warm(ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..)) => UndoCost::Small,
+            Held::Cold(_) => UndoCost::Small,
+            Held::Warm(ValueRef::Object(_)) => UndoCost::Collection,
         };
         (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
     }
@@ -87,7 +88,7 @@ impl Keyspace {
             self.remove(db, place, hash);
         }
         if let Some(mut entry) = entry {
-            if let ValueRef::Str(StrRef::Shared(text)) = entry.value() {
+            if let Held::Warm(ValueRef::Str(StrRef::Shared(text))) = entry.value() {
                 retired::revive(text);
             }
             if self.compressor.is_on {
@@ -101,11 +102,13 @@ impl Keyspace {
     /// memory with the current value is dropped immediately instead of being queued for lazy freeing. The queue would
     /// wrongly count the shared memory as about to be freed.
     pub fn discard_image(&self, mut image: BeforeImage) {
-        let Some(entry) = image.entry.take_if(|entry| matches!(entry.value(), ValueRef::Object(_))) else { return };
-        let ValueRef::Object(before) = entry.value() else { return };
+        let Some(entry) = image.entry.take_if(|entry| matches!(entry.value(), Held::Warm(ValueRef::Object(_)))) else {
+            return;
+        };
+        let Held::Warm(ValueRef::Object(before)) = entry.value() else { return };
         let table = &self.tables[image.db];
         let now = table.find(image.hash, entry.key()).map(|place| table.entry(place).value());
-        if matches!(now, Some(ValueRef::Object(now)) if now.len() >= before.len() / 2) {
+        if matches!(now, Some(Held::Warm(ValueRef::Object(now))) if now.len() >= before.len() / 2) {
             drop(entry.into_value());
         }
     }

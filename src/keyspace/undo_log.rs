@@ -142,7 +142,8 @@ impl Part {
         match (self, entry.object_mut()) {
             (Part::Expiry(at_ms), _) => entry.set_expire_at_ms(at_ms),
             (Part::Substring { at, text, string_len }, _) => {
-                entry.bytes_mut(0)[at..at + text.len()].copy_from_slice(&bytes[text]);
+                let Some(string) = entry.bytes_mut(0) else { unreachable!("a string with saved parts is spilled") };
+                string[at..at + text.len()].copy_from_slice(&bytes[text]);
                 entry.truncate_string(string_len);
             }
             (Part::Field { name, value, expire_at_ms }, Some(Object::Hash(hash))) => {

@@ -90,7 +90,6 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
         ValueRef::Str(StrRef::Inline(bytes)) => digest.mix(bytes),
         ValueRef::Str(StrRef::Shared(bytes)) => digest.mix(bytes),
         ValueRef::Compressed(text) => text.with_plain(|bytes| digest.mix(bytes)),
-        ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
         ValueRef::Packed(Kind::List, bytes) => {
             compact_list::range(bytes, Side::Front, 0, usize::MAX, |item| digest.mix(item.text(&mut [0; _])));
         }

@@ -63,7 +63,6 @@ pub(crate) fn check(kind: u8) -> Result<(), Reason> {
 pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Str(_) | ValueRef::Compressed(_) => STRING,
-        ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
         ValueRef::Packed(Kind::List, _) | ValueRef::Object(Object::List(_)) => list::QUICKLIST_2,
         ValueRef::Packed(Kind::Zset, _) => zset::PACKED,
         ValueRef::Object(Object::Zset(_)) => zset::ZSET_2,
@@ -87,7 +86,6 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
         ValueRef::Str(StrRef::Inline(bytes)) => string::write_bytes(out, bytes, compression),
         ValueRef::Str(StrRef::Shared(bytes)) => string::write_bytes(out, bytes, compression),
         ValueRef::Compressed(text) => text.with_plain(|bytes| string::write_bytes(out, bytes, compression)),
-        ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
         ValueRef::Packed(Kind::List, bytes) => list::write_packed(out, bytes, compression),
         ValueRef::Packed(Kind::Set, bytes) => set::write_packed(out, bytes, compression),
         ValueRef::Packed(Kind::Zset, bytes) => zset::write_packed(out, bytes, compression),

@@ -30,7 +30,7 @@ impl ValueRef<'_> {
             ValueRef::Object(Object::Hash(hash)) => {
                 (hash.len() <= MAX_COLD_FIELDS && hash.expiring_len() == 0).then(|| hash.heap_bytes())
             }
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
         }
     }
 
@@ -46,7 +46,7 @@ impl ValueRef<'_> {
             ValueRef::Object(Object::Hash(hash)) => {
                 packer.pack(&hash.to_compact(), HASH_TABLE_LABEL + power(hash.len()))
             }
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
         }
     }
 }

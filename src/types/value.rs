@@ -53,18 +53,40 @@ pub enum Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueError {
     WrongType,
-    /// The SSD tier has lost it, or the read is [deferred](crate::keyspace::KeyView::defer_cold_reads).
+    /// The SSD tier has lost the value.
     Unreadable,
+    /// The value is cold, and the command has [chosen](crate::keyspace::KeyView::defer_cold_reads) not to wait for it.
+    Deferred,
 }
 
-/// A borrowed value of any type in its stored encoding.
+/// The content of a key: a value in memory, or the stub of a value in the SSD tier. Serialisers take a [`ValueRef`], so
+/// a cold value reaches them only after it has been fetched.
+#[derive(Clone, Copy)]
+pub enum Held<'a> {
+    Warm(ValueRef<'a>),
+    Cold(&'a Stub),
+}
+
+// Both enums share one tag, so a match on a warm encoding is a single test.
+const _: () = assert!(size_of::<Held<'_>>() == size_of::<ValueRef<'_>>());
+
+impl<'a> Held<'a> {
+    /// Returns the value if it is in memory.
+    #[inline]
+    pub fn warm(self) -> Option<ValueRef<'a>> {
+        match self {
+            Held::Warm(value) => Some(value),
+            Held::Cold(_) => None,
+        }
+    }
+}
+
+/// A borrowed value of any type in its encoding in memory.
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(StrRef<'a>),
     /// A string that is stored compressed.
     Compressed(CompressedStr<'a>),
-    /// A string or a packed collection in the SSD tier. It must be fetched before it is serialised or digested.
-    Cold(&'a Stub),
     /// A small collection as packed bytes, whose format depends on the type.
     Packed(Kind, &'a [u8]),
     Object(&'a Object),
@@ -74,7 +96,6 @@ impl ValueRef<'_> {
     pub(crate) fn kind(self) -> Kind {
         match self {
             ValueRef::Str(_) | ValueRef::Compressed(_) => Kind::String,
-            ValueRef::Cold(stub) => stub.kind(),
             ValueRef::Packed(kind, _) => kind,
             ValueRef::Object(object) => object.kind(),
         }

@@ -23,7 +23,7 @@ use super::{FLUSHED, Protocol};
 use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, keys};
 use crate::journal::log::LogBatch;
-use crate::keyspace::{Exported, Hasher, Keyspace, Policy, first_position, slot_at};
+use crate::keyspace::{Exported, Hasher, Held, Keyspace, Policy, first_position, slot_at};
 use crate::rdb::Access;
 use crate::resp::parser::{Limits, MAX_BULK_BYTES, Parsed, Parser};
 use crate::resp::{Args, write_command};
@@ -106,11 +106,18 @@ struct Contents {
 }
 
 impl Contents {
-    fn add(&mut self, key: Exported<'_>) {
-        if let Exported { db, key, value: ValueRef::Cold(stub), expire_at_ms, access } = key {
-            self.cold_bytes += key.len() + stub.len();
-            return self.cold.push(ColdKey { db, key: key.into(), stub: stub.clone(), expire_at_ms, access });
+    fn add(&mut self, exported: Exported<'_, Held<'_>>) {
+        match exported.warm() {
+            Ok(warm) => self.add_warm(warm),
+            Err(stub) => {
+                let Exported { db, key, expire_at_ms, access, .. } = exported;
+                self.cold_bytes += exported.approximate_bytes();
+                self.cold.push(ColdKey { db, key: key.into(), stub: stub.clone(), expire_at_ms, access });
+            }
         }
+    }
+
+    fn add_warm(&mut self, key: Exported<'_>) {
         self.has_expiring_members |=
             matches!(key.value, ValueRef::Object(Object::Set(set)) if set.earliest_expiry().is_some());
         self.large.extend(write_key(&mut self.commands, key));
@@ -177,7 +184,7 @@ impl Part {
             let ColdKey { db, ref key, expire_at_ms, access, .. } = cold;
             match bytes {
                 Ok(bytes) => {
-                    stub.with_value(bytes, |value| contents.add(Exported { db, key, value, expire_at_ms, access }))
+                    stub.with_value(bytes, |value| contents.add_warm(Exported { db, key, value, expire_at_ms, access }))
                 }
                 Err(_) => contents.cold.push(cold),
             }

@@ -44,7 +44,6 @@ pub(super) fn write_key(out: &mut LogBatch, exported: Exported<'_>) -> Option<Co
         ValueRef::Str(StrRef::Inline(text)) => set(text),
         ValueRef::Str(StrRef::Shared(text)) => set(text),
         ValueRef::Compressed(text) => text.with_plain(set),
-        ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
         ValueRef::Object(object) if rdb::is_large(object) => return Some(freeze(object.clone())),
         // Send a hash with expiring fields as commands. Redis and Valkey use different RDB types for such a hash, but
         // accept the same commands.

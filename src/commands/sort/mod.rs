@@ -18,7 +18,7 @@ use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::room::Room;
-use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueError, ValueRef};
+use crate::keyspace::{CollectionRef, EventClass, Held, KeyView, ValueError, ValueRef};
 use crate::resp::{Args, Writer};
 use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
@@ -302,18 +302,16 @@ impl Query {
         if !keys.touch(key) {
             return Ok(elements);
         }
-        let Some(value) = keys.value(key) else { return Ok(elements) };
+        let Some(held) = keys.value(key) else { return Ok(elements) };
+        // The types that can be sorted are never cold.
+        let Held::Warm(value) = held else { return Err(Error::WrongType) };
         let (kind, len) = match value {
             ValueRef::Packed(Kind::List, bytes) => (Kind::List, list::compact::len(bytes)),
             ValueRef::Packed(Kind::Set, bytes) => (Kind::Set, SetRef::Compact(bytes).len()),
             ValueRef::Packed(Kind::Zset, bytes) => (Kind::Zset, zset::compact::len(bytes)),
             ValueRef::Object(Object::Set(set)) => (Kind::Set, SetRef::at(set, now_ms).len()),
             ValueRef::Object(object @ (Object::List(_) | Object::Zset(_))) => (object.kind(), object.len()),
-            ValueRef::Packed(..)
-            | ValueRef::Object(_)
-            | ValueRef::Str(_)
-            | ValueRef::Compressed(_)
-            | ValueRef::Cold(_) => {
+            ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {
                 return Err(Error::WrongType);
             }
         };
@@ -346,7 +344,7 @@ impl Query {
             },
             ValueRef::Packed(_, bytes) => push_members(SetRef::Compact(bytes), wanted, &mut elements),
             ValueRef::Object(Object::Set(set)) => push_members(SetRef::at(set, now_ms), wanted, &mut elements),
-            ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => {}
+            ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {}
         }
         Ok(elements)
     }
@@ -516,7 +514,7 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
     match field {
         None => match keys.string(key) {
             Ok(Some(value)) => values.push(Some(super::string::bytes_of(value, &mut itoa::Buffer::new()))),
-            Err(error @ ValueError::Unreadable) => return Err(error.into()),
+            Err(error @ (ValueError::Unreadable | ValueError::Deferred)) => return Err(error.into()),
             Ok(None) | Err(ValueError::WrongType) => values.push(None),
         },
         Some(field) => match keys.collection::<Hash>(key) {
@@ -525,7 +523,7 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
                 None => values.push(None),
             },
             Ok(Some(CollectionRef::Full(hash))) => values.push(hash.get(field, now_ms)),
-            Err(error @ ValueError::Unreadable) => return Err(error.into()),
+            Err(error @ (ValueError::Unreadable | ValueError::Deferred)) => return Err(error.into()),
             Ok(None) | Err(ValueError::WrongType) => values.push(None),
         },
     }

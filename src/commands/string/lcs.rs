@@ -98,7 +98,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Bytes, Error> {
         Ok(Some(StrRef::Shared(bytes))) => Ok(bytes.clone()),
         Ok(Some(value)) => Ok(Bytes::copy_from_slice(bytes_of(value, &mut itoa::Buffer::new()))),
         Ok(None) => Ok(Bytes::new()),
-        Err(error @ ValueError::Unreadable) => Err(error.into()),
+        Err(error @ (ValueError::Unreadable | ValueError::Deferred)) => Err(error.into()),
         Err(ValueError::WrongType) => Err(Error::text("ERR The specified keys must contain string values")),
     }
 }

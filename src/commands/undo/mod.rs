@@ -7,7 +7,7 @@
 
 use super::options::TimeForm;
 use super::zset;
-use crate::keyspace::{PartSaver, StrRef, ValueRef};
+use crate::keyspace::{Held, PartSaver, StrRef, ValueRef};
 use crate::resp::Args;
 use crate::types::Object;
 use crate::types::hash::Hash;
@@ -30,11 +30,11 @@ pub(crate) struct PlannedWrite<'a> {
 impl PlannedWrite<'_> {
     /// Saves the parts that the command may change in one of its keys, of which nothing has expired. Returns `None` if
     /// the key needs a before-image instead.
-    pub(crate) fn save_parts(&self, value: ValueRef<'_>, expiry: Option<u64>, saver: &mut PartSaver<'_>) -> Option<()> {
+    pub(crate) fn save_parts(&self, value: Held<'_>, expiry: Option<u64>, saver: &mut PartSaver<'_>) -> Option<()> {
         if self.changes_only_expiry() {
             return saver.expiry(expiry);
         }
-        match value {
+        match value.warm()? {
             ValueRef::Str(StrRef::Inline(text)) => self.save_substrings(text, saver),
             ValueRef::Str(StrRef::Shared(text)) => self.save_substrings(text, saver),
             ValueRef::Object(Object::Hash(hash)) => self.save_fields(hash, saver),
@@ -47,7 +47,7 @@ impl PlannedWrite<'_> {
             // With an image, a write to these copies a few small nodes, which adds little to its cost.
             ValueRef::Object(Object::List(_) | Object::Stream(_) | Object::Json(_)) => None,
             // The write itself takes as long as a copy.
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Packed(..) => None,
         }
     }
 

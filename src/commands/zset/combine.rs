@@ -9,7 +9,7 @@ use super::member_list::{Index, MemberList, propagate_result, store};
 use super::{ReplyShape, write_name};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{CollectionRef, KeyView, Kind, ValueRef};
+use crate::keyspace::{CollectionRef, Held, KeyView, Kind, ValueRef};
 use crate::resp::Args;
 use crate::types::Object;
 use crate::types::numbers::parse_f64;
@@ -90,17 +90,17 @@ enum Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    fn of(value: ValueRef<'a>, now_ms: u64) -> Result<Members<'a>, Error> {
+    fn of(held: Held<'a>, now_ms: u64) -> Result<Members<'a>, Error> {
+        // Sets and sorted sets are never cold.
+        let Held::Warm(value) = held else { return Err(Error::WrongType) };
         match value {
             ValueRef::Packed(Kind::Set, set) => Ok(Members::Plain(SetRef::Compact(set))),
             ValueRef::Packed(Kind::Zset, run) => Ok(Members::Sorted(ZsetRef::Compact(run))),
             ValueRef::Object(Object::Set(set)) => Ok(Members::Plain(SetRef::at(set, now_ms))),
             ValueRef::Object(Object::Zset(set)) => Ok(Members::Sorted(ZsetRef::Full(set))),
-            ValueRef::Str(_)
-            | ValueRef::Compressed(_)
-            | ValueRef::Cold(_)
-            | ValueRef::Packed(..)
-            | ValueRef::Object(_) => Err(Error::WrongType),
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
+                Err(Error::WrongType)
+            }
         }
     }
 

@@ -173,7 +173,7 @@ impl Compressor {
     /// Prepares a string for a modification in place that extends it to `min_length`.
     pub(super) fn on_modify(&mut self, entry: &mut Entry, min_length: usize) {
         let was_compressed = entry.is_compressed();
-        let length = entry.bytes_mut(min_length).len();
+        let Some(length) = entry.bytes_mut(min_length).map(|text| text.len()) else { return };
         entry.clear_incompressible();
         if entry.compressible().is_some() {
             entry.set_used();

@@ -28,12 +28,12 @@ impl Entry {
     /// Returns the length of a value that may move to the tier.
     #[inline]
     pub(in crate::keyspace) fn spillable_len(&self, takes_collections: bool) -> Option<usize> {
-        self.value().cold_len(takes_collections).filter(|len| tier::accepts_length(*len))
+        self.value().warm()?.cold_len(takes_collections).filter(|len| tier::accepts_length(*len))
     }
 
     /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns its length there, or `None` without room.
     pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer) -> Option<usize> {
-        let stub = self.value().pack(packer)?;
+        let stub = self.value().warm()?.pack(packer)?;
         let len = stub.len();
         self.make_cold(stub);
         Some(len)

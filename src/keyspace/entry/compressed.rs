@@ -56,10 +56,10 @@ impl Entry {
         if self.header_word() & INCOMPRESSIBLE_BIT != 0 {
             return None;
         }
-        let text: &[u8] = match self.value() {
+        let text: &[u8] = match self.value().warm()? {
             ValueRef::Str(StrRef::Inline(text)) => text,
             ValueRef::Str(StrRef::Shared(text)) => text,
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) | ValueRef::Cold(_) => return None,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Compressed(_) => return None,
             ValueRef::Packed(..) | ValueRef::Object(_) => return None,
         };
         (MIN_VALUE_BYTES..=MAX_VALUE_BYTES).contains(&text.len()).then_some(text)

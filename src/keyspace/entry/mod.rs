@@ -41,9 +41,10 @@ use layout::{EntryLayout, Lengths};
 pub(super) use lent::Lent;
 
 use super::hash::TAG_BITS;
-use super::{Kind, NewCollection, NewStr, StrRef, Value, ValueRef};
+use super::{Held, Kind, NewCollection, NewStr, StrRef, Value, ValueRef};
 use crate::base::memory::good_size;
 use crate::base::slab;
+use crate::tier::Stub;
 use crate::types::Object;
 pub use crate::types::packed::parse_canonical;
 use crate::types::{lazy_free, retired};
@@ -207,7 +208,7 @@ impl Entry {
     #[inline]
     pub(super) fn field_expiry(&self) -> Option<super::field_expiry::Deadline> {
         let may_have = Encoding::of(self.header_word()).allows_field_expiry();
-        if may_have { super::field_expiry::earliest_field_expiry(self.value()) } else { None }
+        if may_have { super::field_expiry::earliest_field_expiry(self.value().warm()?) } else { None }
     }
 
     /// Returns the 24-bit access clock.
@@ -240,33 +241,33 @@ impl Entry {
     #[inline]
     pub fn string(&self) -> StrRef<'_> {
         match self.value() {
-            ValueRef::Str(text) => text,
-            ValueRef::Compressed(_) | ValueRef::Cold(_) => {
+            Held::Warm(ValueRef::Str(text)) => text,
+            Held::Warm(ValueRef::Compressed(_)) | Held::Cold(_) => {
                 unreachable!("a compressed or cold string is read as a plain one")
             }
-            ValueRef::Packed(kind, _) => unreachable!("a {} is read as a string", kind.name()),
-            ValueRef::Object(object) => unreachable!("a {} is read as a string", object.kind().name()),
+            Held::Warm(ValueRef::Packed(kind, _)) => unreachable!("a {} is read as a string", kind.name()),
+            Held::Warm(ValueRef::Object(object)) => unreachable!("a {} is read as a string", object.kind().name()),
         }
     }
 
     #[inline]
-    pub fn value(&self) -> ValueRef<'_> {
+    pub fn value(&self) -> Held<'_> {
         let shape = self.shape();
         let form = Encoding::of(self.header_word());
         // SAFETY: each arm reads the type that the encoding specifies, and `&self` prevents changes to the allocation.
         unsafe {
             let value = self.block().add(shape.value_at);
             let inline = |value: *mut u8| std::slice::from_raw_parts(value, shape.size - shape.value_at);
-            match form {
+            Held::Warm(match form {
                 Encoding::Int => ValueRef::Str(StrRef::Int(value.cast::<i64>().read_unaligned())),
                 Encoding::Inline => ValueRef::Str(StrRef::Inline(inline(value))),
                 Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
                 Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
                 Encoding::Compressed => ValueRef::Compressed(self.compressed()),
-                any_cold!() => ValueRef::Cold(&*value.cast()),
+                any_cold!() => return Held::Cold(&*value.cast()),
                 any_packed!() => ValueRef::Packed(form.kind(), inline(value)),
                 any_object!() => ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned()),
-            }
+            })
         }
     }
 
@@ -293,8 +294,9 @@ impl Entry {
         if Encoding::of(self.header_word()) != Encoding::Growing || self.is_lent() {
             return;
         }
-        let large = matches!(self.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES);
-        if large && let StoredValue::Growing(text) = self.take_value() {
+        let large =
+            matches!(self.value(), Held::Warm(ValueRef::Str(StrRef::Inline(text))) if text.len() >= SHARED_BYTES);
+        if large && let Ok(StoredValue::Growing(text)) = self.take_value() {
             self.replace(StoredValue::Shared(text.freeze()), self.has_expiry());
         }
     }
@@ -320,21 +322,21 @@ impl Entry {
         self.write_expiry(at_ms);
     }
 
-    /// Returns the string as writable bytes, zero-extended to at least `min_length`.
-    pub fn bytes_mut(&mut self, min_length: usize) -> &mut [u8] {
+    /// Returns the string as writable bytes, zero-extended to at least `min_length`, or `None` if it is cold.
+    pub fn bytes_mut(&mut self, min_length: usize) -> Option<&mut [u8]> {
         self.assert_not_lent();
         let word = self.header_word();
         if Encoding::of(word) == Encoding::Inline && self.lengths().value >= min_length {
             self.set_header_word(word | MODIFIED_IN_PLACE_BIT);
             let shape = self.shape();
             // SAFETY: the inline value extends to the end of the allocation, and `&mut self` makes the slice exclusive.
-            return unsafe {
+            return Some(unsafe {
                 std::slice::from_raw_parts_mut(self.block().add(shape.value_at), shape.size - shape.value_at)
-            };
+            });
         }
         longest::note_string(min_length);
         if Encoding::of(word) != Encoding::Growing {
-            let text = match self.take_value() {
+            let text = match self.take_value().ok()? {
                 StoredValue::Int(number) => zero_extended(itoa::Buffer::new().format(number).as_bytes(), min_length),
                 StoredValue::Inline(text) => zero_extended(text, min_length),
                 StoredValue::InlineOwned(text) => zero_extended(&text, min_length),
@@ -361,15 +363,15 @@ impl Entry {
         if text.len() < min_length {
             text.resize(min_length, 0);
         }
-        text
+        Some(text)
     }
 
-    /// Shortens a string to at most `length` bytes. Its buffer keeps its capacity.
+    /// Shortens a warm string to at most `length` bytes. Its buffer keeps its capacity.
     pub(super) fn truncate_string(&mut self, length: usize) {
-        if self.bytes_mut(0).len() > length {
+        if self.bytes_mut(0).is_some_and(|text| text.len() > length) {
             let mut text = match self.take_value() {
-                StoredValue::Growing(text) => text,
-                StoredValue::InlineOwned(text) => text.into(),
+                Ok(StoredValue::Growing(text)) => text,
+                Ok(StoredValue::InlineOwned(text)) => text.into(),
                 _ => unreachable!("a writable string is growing or inline"),
             };
             text.truncate(length);
@@ -377,34 +379,37 @@ impl Entry {
         }
     }
 
-    /// Returns a copy of the value. A large string is shared instead of copied.
-    pub fn shared_value(&mut self) -> Value {
+    /// Returns a copy of a warm value, or the stub of a cold one. A large string is shared instead of copied.
+    pub fn shared_value(&mut self) -> Result<Value, Stub> {
         self.share();
-        match self.value() {
+        let value = match self.value() {
+            Held::Warm(value) => value,
+            Held::Cold(stub) => return Err(stub.clone()),
+        };
+        Ok(match value {
             ValueRef::Str(StrRef::Int(number)) => Value::Int(number),
             ValueRef::Str(StrRef::Inline(text)) => Value::Str(Bytes::copy_from_slice(text)),
             ValueRef::Str(StrRef::Shared(text)) => Value::Str(text.clone()),
             ValueRef::Compressed(text) => Value::Str(text.to_vec().into()),
-            ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
             ValueRef::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
             ValueRef::Object(object) => Value::Object(Box::new(object.clone())),
-        }
+        })
     }
 
     /// Returns a new entry with the same key and a copy of the value.
     pub fn duplicate(&mut self) -> Entry {
         self.share();
         let value = match self.value() {
-            ValueRef::Str(StrRef::Int(number)) => StoredValue::Int(number),
-            ValueRef::Str(StrRef::Inline(text)) if Encoding::of(self.header_word()) == Encoding::Inline => {
+            Held::Warm(ValueRef::Str(StrRef::Int(number))) => StoredValue::Int(number),
+            Held::Warm(ValueRef::Str(StrRef::Inline(text))) if Encoding::of(self.header_word()) == Encoding::Inline => {
                 StoredValue::Inline(text)
             }
-            ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
-            ValueRef::Str(StrRef::Shared(text)) => StoredValue::Shared(text.clone()),
-            ValueRef::Cold(stub) => return self.with_stub(stub.clone()),
-            ValueRef::Compressed(_) => return self.duplicate_compressed(),
-            ValueRef::Packed(kind, bytes) => StoredValue::Packed(kind, bytes),
-            ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
+            Held::Warm(ValueRef::Str(StrRef::Inline(text))) => StoredValue::Growing(text.into()),
+            Held::Warm(ValueRef::Str(StrRef::Shared(text))) => StoredValue::Shared(text.clone()),
+            Held::Cold(stub) => return self.with_stub(stub.clone()),
+            Held::Warm(ValueRef::Compressed(_)) => return self.duplicate_compressed(),
+            Held::Warm(ValueRef::Packed(kind, bytes)) => StoredValue::Packed(kind, bytes),
+            Held::Warm(ValueRef::Object(object)) => StoredValue::Object(Box::new(object.clone())),
         };
         let mut copy = Self::from_stored(self.tag(), self.key(), value, self.expire_at_ms(), self.clock());
         copy.set_header_word(copy.header_word() | self.header_word() & MODIFIED_IN_PLACE_BIT);
@@ -419,9 +424,9 @@ impl Entry {
         }
     }
 
-    /// Consumes the entry and returns its value.
-    pub fn into_value(mut self) -> Value {
-        match self.take_value() {
+    /// Consumes the entry and returns its warm value, or the stub of a cold one.
+    pub fn into_value(mut self) -> Result<Value, Stub> {
+        Ok(match self.take_value()? {
             StoredValue::Int(number) => Value::Int(number),
             StoredValue::Inline(text) => Value::Str(Bytes::copy_from_slice(text)),
             StoredValue::InlineOwned(text) | StoredValue::Shared(text) => Value::Str(text),
@@ -429,7 +434,7 @@ impl Entry {
             StoredValue::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
             StoredValue::PackedOwned(kind, bytes) => Value::Packed(kind, bytes),
             StoredValue::Object(object) => Value::Object(object),
-        }
+        })
     }
 
     /// Returns the encoding name that OBJECT ENCODING reports.
@@ -443,14 +448,14 @@ impl Entry {
             Encoding::ColdHash if self.stub().is_some_and(|stub| stub.is_table()) => "hashtable",
             Encoding::ColdHash => "listpack",
             any_packed!() => match self.value() {
-                ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
-                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => {
+                Held::Warm(ValueRef::Packed(kind, bytes)) => crate::types::packed_encoding(kind, bytes),
+                Held::Warm(_) | Held::Cold(_) => {
                     unreachable!("a packed encoding holds bytes")
                 }
             },
             any_object!() => match self.value() {
-                ValueRef::Object(object) => object.encoding(),
-                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => {
+                Held::Warm(ValueRef::Object(object)) => object.encoding(),
+                Held::Warm(_) | Held::Cold(_) => {
                     unreachable!("a full encoding holds an object")
                 }
             },
@@ -495,8 +500,9 @@ impl Entry {
         }
     }
 
-    /// Moves the value out, leaving an empty inline value and shrinking the entry's allocation to fit.
-    fn take_value(&mut self) -> StoredValue<'static> {
+    /// Moves the value out, leaving an empty inline value and shrinking the entry's allocation to fit. A cold entry
+    /// stays unchanged, and returns a copy of its stub.
+    fn take_value(&mut self) -> Result<StoredValue<'static>, Stub> {
         self.assert_not_lent();
         let shape = self.shape();
         // SAFETY: each arm moves out the type that the encoding specifies, and `forget_value` then marks the value as
@@ -516,7 +522,7 @@ impl Entry {
                     self.drop_compressed();
                     StoredValue::Shared(text.into())
                 }
-                any_cold!() => unreachable!("a cold value is fetched first"),
+                any_cold!() => return Err((*value.cast::<Stub>()).clone()),
                 form @ any_packed!() => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
                     StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
@@ -524,7 +530,7 @@ impl Entry {
                 any_object!() => StoredValue::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned())),
             };
             self.forget_value(shape);
-            taken
+            Ok(taken)
         }
     }
 

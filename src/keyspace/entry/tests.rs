@@ -48,12 +48,12 @@ fn encodings_are_those_of_redis() {
     assert_eq!(of(NewStr::Copy(&[b'x'; 45])), "raw");
     assert_eq!(of(NewStr::Copy(&[b'x'; LARGE])), "raw");
     let mut entry = Entry::new(1, b"key", NewStr::Copy(b"abc"), None, 0);
-    entry.bytes_mut(2)[0] = b'x';
+    entry.bytes_mut(2).unwrap()[0] = b'x';
     assert_eq!((entry.encoding(), text_of(&entry)), ("raw", b"xbc".to_vec()));
     entry.assign(NewStr::Copy(b"abc"), None);
     assert_eq!(entry.encoding(), "embstr");
     let mut entry = Entry::new(1, b"key", NewStr::Int(12), None, 0);
-    entry.bytes_mut(0);
+    entry.bytes_mut(0).unwrap();
     assert_eq!((entry.encoding(), text_of(&entry)), ("raw", b"12".to_vec()));
 }
 
@@ -80,13 +80,13 @@ fn large_values_are_shared_and_unshared() {
     let mut entry = Entry::new(1, b"key", NewStr::Take(text.clone()), Some(5), 0);
     let StrRef::Shared(shared) = entry.string() else { panic!("not shared") };
     assert_eq!(shared.as_ptr(), text.as_ptr());
-    entry.bytes_mut(0)[0] = b'b';
+    entry.bytes_mut(0).unwrap()[0] = b'b';
     assert_eq!((text[0], text_of(&entry)[0]), (b'a', b'b'));
     // With no other references, the string switches between shared and writable without moving.
-    let at = entry.bytes_mut(0).as_ptr();
+    let at = entry.bytes_mut(0).unwrap().as_ptr();
     entry.share();
     assert!(matches!(entry.string(), StrRef::Shared(shared) if shared.as_ptr() == at));
-    assert_eq!(entry.bytes_mut(0).as_ptr(), at);
+    assert_eq!(entry.bytes_mut(0).unwrap().as_ptr(), at);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn growth_is_amortised() {
     let mut moves = 0;
     let mut at = std::ptr::null();
     for length in 1..100_000 {
-        let now = entry.bytes_mut(length).as_ptr();
+        let now = entry.bytes_mut(length).unwrap().as_ptr();
         moves += usize::from(now != at);
         at = now;
         if length % 1000 == 0 {
@@ -150,7 +150,7 @@ fn a_value_outgrows_its_header() {
             for length in [10, MAX_NARROW_VALUE_BYTES, MAX_NARROW_VALUE_BYTES + 1, 10, MAX_NARROW_VALUE_BYTES + 2] {
                 let packed = of(length);
                 entry.assign_collection(NewCollection::Packed(Kind::Hash, &packed), expiry);
-                assert!(matches!(entry.value(), ValueRef::Packed(Kind::Hash, bytes) if bytes == packed));
+                assert!(matches!(entry.value(), Held::Warm(ValueRef::Packed(Kind::Hash, bytes)) if bytes == packed));
                 assert_eq!(
                     (entry.key(), entry.expire_at_ms(), entry.clock(), entry.is_marked()),
                     (key, expiry, 3, true)
@@ -195,14 +195,14 @@ proptest! {
                 Step::Write(length, byte) => {
                     let long = length.max(text.len());
                     text.resize(long, 0);
-                    let bytes = entry.bytes_mut(length);
+                    let bytes = entry.bytes_mut(length).unwrap();
                     prop_assert_eq!(bytes.len(), long);
                     if let (Some(last), Some(same)) = (bytes.last_mut(), text.last_mut()) {
                         (*last, *same) = (byte, byte);
                     }
                 }
                 Step::Share => entry.share(),
-                Step::Hold => held.push((entry.shared_value(), text.clone())),
+                Step::Hold => held.push((entry.shared_value().unwrap(), text.clone())),
                 Step::Clock(new) => {
                     entry.set_clock(new);
                     clock = new;
@@ -220,7 +220,7 @@ proptest! {
                 Value::Packed(..) | Value::Object(_) => unreachable!("only strings are put"),
             }
         }
-        match entry.into_value() {
+        match entry.into_value().unwrap() {
             Value::Int(number) => prop_assert_eq!(number.to_string().into_bytes(), text),
             Value::Str(bytes) => prop_assert_eq!(&bytes[..], &text[..]),
             Value::Packed(..) | Value::Object(_) => unreachable!("only strings are put"),

@@ -35,7 +35,7 @@ use super::hash::{Hasher, KeyHash};
 use super::segment::Segment;
 use super::space::Garbage;
 use super::table::{EntryPlace, Table};
-use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
+use super::{Held, Keyspace, SHARED_BYTES, StrRef, ValueRef};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Transit;
 use crate::rdb::pieces::StringWriter;
@@ -226,7 +226,7 @@ impl RecordWriter {
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
             ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.format.compression,
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => Compression::None,
-            ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) => self.format.compression,
+            ValueRef::Compressed(_) | ValueRef::Packed(..) => self.format.compression,
             ValueRef::Object(_) => Compression::None,
         };
         let access = self.policy.saved_access(entry.clock(), self.now_ms);
@@ -309,14 +309,18 @@ impl Snapshot {
     #[inline]
     fn write_entry(&mut self, chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         self.stats.keys += 1;
-        if let Some(stub) = entry.stub() {
-            self.defer_cold_value(chunk.db, entry, stub);
-            return chunk;
-        } else if let Some(digester) = &mut self.digester {
-            digester.add_key(chunk.db, entry.key(), entry.value(), entry.expire_at_ms());
+        let value = match entry.value() {
+            Held::Warm(value) => value,
+            Held::Cold(stub) => {
+                self.defer_cold_value(chunk.db, entry, stub);
+                return chunk;
+            }
+        };
+        if let Some(digester) = &mut self.digester {
+            digester.add_key(chunk.db, entry.key(), value, entry.expire_at_ms());
             return chunk;
         }
-        match entry.value() {
+        match value {
             ValueRef::Object(object) if is_written_in_steps(object) => self.defer_large_value(chunk.db, object, entry),
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => {
                 self.defer_string(chunk.db, entry.duplicate_compressed(), None)
@@ -410,7 +414,9 @@ impl Snapshot {
             self.large.push_front(LargeValue::new(*db, slot, ValueWriter::String(writer)));
             return 0;
         }
-        let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
+        let value = shared
+            .as_ref()
+            .map_or_else(|| ValueRef::Compressed(entry.compressed()), |text| ValueRef::Str(StrRef::Shared(text)));
         // A replica passes a chunk of one slot to its shard without copying it.
         let chunk = if string.is_huge() { SnapshotChunk::new(*db) } else { self.take_open_chunk(*db) };
         let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
@@ -541,7 +547,8 @@ impl Snapshot {
 /// so that it can be written without a copy.
 fn mark_for_writing(segment: &mut Segment, bucket: usize) -> Option<&Entry> {
     let entry = segment.get_mut(bucket).filter(|entry| !entry.is_marked())?;
-    if matches!(entry.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= threshold!(HUGE_BYTES)) {
+    if matches!(entry.value(), Held::Warm(ValueRef::Str(StrRef::Inline(text))) if text.len() >= threshold!(HUGE_BYTES))
+    {
         entry.share();
     }
     segment.mark(bucket)
@@ -552,11 +559,12 @@ fn is_written_in_steps(object: &Object) -> bool {
 }
 
 fn is_long_string(entry: &Entry) -> bool {
-    match entry.value() {
+    let Held::Warm(value) = entry.value() else { return false };
+    match value {
         ValueRef::Str(StrRef::Shared(_)) => true,
         ValueRef::Str(StrRef::Inline(text)) => text.len() >= SHARED_BYTES,
         ValueRef::Compressed(text) => text.plain_len() >= SHARED_BYTES,
-        ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Cold(_) => false,
+        ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => false,
     }
 }
 
@@ -698,7 +706,7 @@ impl Keyspace {
     #[inline]
     pub(super) fn after_eviction(&mut self, db: usize, entry: &Entry) {
         if let Some(snapshot) = &mut self.snapshot
-            && matches!(entry.value(), ValueRef::Object(object) if is_written_in_steps(object))
+            && matches!(entry.value(), Held::Warm(ValueRef::Object(object)) if is_written_in_steps(object))
         {
             snapshot.adopt_evicted_value(self.tables[db].cut.map_or(db as u32, |cut| cut.db), entry.key());
         }

@@ -531,7 +531,7 @@ fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
         let mut expected = HashMap::new();
         for db in 0..2 {
             space.for_each_from(db, 0, usize::MAX, 0, |key, value, _| {
-                expected.insert((db as u32, key.to_vec()), digest(value));
+                expected.insert((db as u32, key.to_vec()), digest(value.warm().unwrap()));
             });
         }
         space.begin_snapshot(format, &policy, 0);

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::Collector;
 use crate::keyspace::entry::Entry;
-use crate::keyspace::{Kind, StrRef, ValueRef};
+use crate::keyspace::{Held, Kind, StrRef, ValueRef};
 use crate::types::{hash, list, set, zset};
 
 /// The names of the histograms, in the order of [`Kind`]. Redis has none for the later types.
@@ -20,16 +20,16 @@ impl Collector for KeySizes {
         let kind = entry.kind() as usize;
         let len = match entry.value() {
             _ if kind >= NAMES.len() => return,
-            ValueRef::Str(StrRef::Int(number)) => itoa::Buffer::new().format(number).len(),
-            ValueRef::Str(StrRef::Inline(text)) => text.len(),
-            ValueRef::Str(StrRef::Shared(text)) => text.len(),
-            ValueRef::Compressed(text) => text.plain_len(),
-            ValueRef::Cold(stub) => stub.rounded_fields().unwrap_or(stub.len()),
-            ValueRef::Packed(Kind::List, bytes) => list::compact::len(bytes),
-            ValueRef::Packed(Kind::Set, bytes) => set::compact::len(bytes),
-            ValueRef::Packed(Kind::Zset, bytes) => zset::compact::len(bytes),
-            ValueRef::Packed(_, bytes) => hash::compact::len(bytes),
-            ValueRef::Object(object) => object.len(),
+            Held::Warm(ValueRef::Str(StrRef::Int(number))) => itoa::Buffer::new().format(number).len(),
+            Held::Warm(ValueRef::Str(StrRef::Inline(text))) => text.len(),
+            Held::Warm(ValueRef::Str(StrRef::Shared(text))) => text.len(),
+            Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
+            Held::Cold(stub) => stub.rounded_fields().unwrap_or(stub.len()),
+            Held::Warm(ValueRef::Packed(Kind::List, bytes)) => list::compact::len(bytes),
+            Held::Warm(ValueRef::Packed(Kind::Set, bytes)) => set::compact::len(bytes),
+            Held::Warm(ValueRef::Packed(Kind::Zset, bytes)) => zset::compact::len(bytes),
+            Held::Warm(ValueRef::Packed(_, bytes)) => hash::compact::len(bytes),
+            Held::Warm(ValueRef::Object(object)) => object.len(),
         };
         self.0.entry((db, kind)).or_insert([0; _])[(usize::BITS - len.leading_zeros()) as usize] += 1;
     }

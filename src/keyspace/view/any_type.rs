@@ -4,7 +4,7 @@ use super::KeyView;
 use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW_ENCODING_NAME};
 use crate::keyspace::eviction::Policy;
 use crate::tier::Stub;
-use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Value};
+use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Value, ValueError};
 
 /// A value on its way to another key. A cold one stays in the tier.
 pub(crate) enum MovingValue {
@@ -15,10 +15,15 @@ pub(crate) enum MovingValue {
 impl KeyView<'_> {
     /// Removes the key, and returns its value for [`Self::put_moving`].
     pub(crate) fn take_moving(&mut self, key: &[u8]) -> Option<MovingValue> {
-        let Some(stub) = self.stub(key).cloned() else { return self.take(key).map(MovingValue::Warm) };
-        let expire_at_ms = self.expire_at_ms(key)?;
-        self.remove(key);
-        Some(MovingValue::Cold { stub, expire_at_ms })
+        let place = self.lookup(key)?;
+        let hash = self.hash(key);
+        let entry = self.remove_at(hash, key, place);
+        self.record_modification(hash, key);
+        let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
+        Some(match entry.into_value() {
+            Ok(value) => MovingValue::Warm(DetachedValue { value, raw, expire_at_ms }),
+            Err(stub) => MovingValue::Cold { stub, expire_at_ms },
+        })
     }
 
     /// Stores a value as a new key, discarding any existing one.
@@ -36,23 +41,17 @@ impl KeyView<'_> {
         }
     }
 
-    /// Removes the key and returns its value and expiry. The value must not be cold.
-    pub fn take(&mut self, key: &[u8]) -> Option<DetachedValue> {
-        let place = self.lookup(key)?;
-        let hash = self.hash(key);
-        let entry = self.remove_at(hash, key, place);
-        self.record_modification(hash, key);
-        let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
-        Some(DetachedValue { value: entry.into_value(), raw, expire_at_ms })
-    }
-
     /// Returns a copy of the key's value and expiry, sharing large strings. Updates neither statistics nor the access
-    /// clock. The value must not be cold.
-    pub fn copy(&mut self, key: &[u8]) -> Option<DetachedValue> {
-        let place = self.lookup(key)?;
+    /// clock. A cold value is fetched.
+    pub fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, ValueError> {
+        let Some(place) = self.lookup(key) else { return Ok(None) };
         let entry = self.table().entry_mut(place);
         let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
-        Some(DetachedValue { value: entry.shared_value(), raw, expire_at_ms })
+        let value = match entry.shared_value() {
+            Ok(value) => value,
+            Err(stub) => stub.value(&self.read_cold(&stub)?),
+        };
+        Ok(Some(DetachedValue { value, raw, expire_at_ms }))
     }
 
     /// Stores a value as a new key, discarding any existing one.
@@ -126,5 +125,18 @@ impl KeyView<'_> {
     /// IDLETIME.
     pub fn is_lfu(&self) -> bool {
         self.policy.kind.counts_accesses()
+    }
+}
+
+/// Shorthands for tests without a tier.
+#[cfg(test)]
+impl KeyView<'_> {
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<DetachedValue> {
+        let MovingValue::Warm(taken) = self.take_moving(key)? else { panic!("a cold value") };
+        Some(taken)
+    }
+
+    pub(crate) fn copy(&mut self, key: &[u8]) -> Option<DetachedValue> {
+        self.try_copy(key).expect("a warm value")
     }
 }

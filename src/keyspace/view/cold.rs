@@ -6,10 +6,11 @@ use super::KeyView;
 use super::claims::KeyLocation;
 use crate::keyspace::table::EntryPlace;
 use crate::tier::Stub;
-use crate::types::value::{DetachedValue, Kind, NewCollection, ValueError, ValueRef};
+use crate::types::value::{Held, Kind, NewCollection, ValueError, ValueRef};
 
 impl KeyView<'_> {
-    /// Chooses whether a read of a cold value waits for the disk, or fails and leaves its stub for the caller.
+    /// Chooses whether a read of a cold value waits for the disk, or returns [`ValueError::Deferred`] and leaves its stub
+    /// for the caller.
     #[inline]
     pub(crate) fn defer_cold_reads(&mut self, defers: bool) {
         self.defers_cold_reads = defers;
@@ -18,18 +19,6 @@ impl KeyView<'_> {
     pub(crate) fn take_deferred_stub(&mut self) -> Option<Stub> {
         self.space.tiering.has_needed_cold_value |= self.space.tiering.deferred.is_some();
         self.space.tiering.deferred.take()
-    }
-
-    pub(super) fn stub(&mut self, key: &[u8]) -> Option<&Stub> {
-        let place = self.space.tiering.is_on.then(|| self.lookup(key))??;
-        self.table().entry(place).stub()
-    }
-
-    /// Returns a copy of the key's value and expiry like [`Self::copy`], also of a cold one.
-    pub(crate) fn try_copy(&mut self, key: &[u8]) -> Result<Option<DetachedValue>, ValueError> {
-        let Some(stub) = self.stub(key).cloned() else { return Ok(self.copy(key)) };
-        let value = stub.value(&self.read_cold(&stub)?);
-        Ok(Some(DetachedValue { value, raw: true, expire_at_ms: self.expire_at_ms(key).flatten() }))
     }
 
     #[inline]
@@ -87,7 +76,7 @@ impl KeyView<'_> {
         }
         let db = self.db;
         let space = self.space();
-        if let value @ ValueRef::Object(_) = space.tables[db].entry(place).value() {
+        if let Held::Warm(value @ ValueRef::Object(_)) = space.tables[db].entry(place).value() {
             space.tiering.note_collection(value);
         }
         Ok(place)
@@ -100,11 +89,11 @@ impl KeyView<'_> {
     }
 
     #[cold]
-    fn read_cold(&mut self, stub: &Stub) -> Result<Vec<u8>, ValueError> {
+    pub(super) fn read_cold(&mut self, stub: &Stub) -> Result<Vec<u8>, ValueError> {
         stub.count_hit();
         self.space.tiering.deferred = self.defers_cold_reads.then(|| stub.clone());
         if self.defers_cold_reads {
-            Err(ValueError::Unreadable)
+            Err(ValueError::Deferred)
         } else {
             self.space.tiering.has_needed_cold_value = true;
             stub.read().map_err(|_| ValueError::Unreadable)

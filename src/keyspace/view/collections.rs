@@ -6,7 +6,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::field_expiry::{Deadline, MAX_LAZY_EXPIRED_FIELDS};
 use crate::types::Collection;
-use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueError, ValueRef};
+use crate::types::value::{CollectionMut, CollectionRef, Held, NewCollection, ValueError, ValueRef};
 
 impl KeyView<'_> {
     /// Returns the collection at `key` for a read command. Counts a hit or miss, and updates the access clock.
@@ -18,13 +18,11 @@ impl KeyView<'_> {
         }
         self.touch_at(place);
         match self.table().entry(place).value() {
-            ValueRef::Packed(kind, bytes) if kind == T::KIND => Ok(Some(CollectionRef::Packed(bytes))),
-            ValueRef::Object(object) => {
+            Held::Warm(ValueRef::Packed(kind, bytes)) if kind == T::KIND => Ok(Some(CollectionRef::Packed(bytes))),
+            Held::Warm(ValueRef::Object(object)) => {
                 T::of(object).map(|full| Some(CollectionRef::Full(full))).ok_or(ValueError::WrongType)
             }
-            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => {
-                Err(ValueError::WrongType)
-            }
+            Held::Warm(_) | Held::Cold(_) => Err(ValueError::WrongType),
         }
     }
 
@@ -40,9 +38,9 @@ impl KeyView<'_> {
         };
         let table = &space.tables[self.db];
         match table.entry(table.find(hash, key)?).value() {
-            ValueRef::Packed(kind, bytes) if kind == T::KIND => Some(CollectionRef::Packed(bytes)),
-            ValueRef::Object(object) => T::of(object).map(CollectionRef::Full),
-            ValueRef::Packed(..) | ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) => None,
+            Held::Warm(ValueRef::Packed(kind, bytes)) if kind == T::KIND => Some(CollectionRef::Packed(bytes)),
+            Held::Warm(ValueRef::Object(object)) => T::of(object).map(CollectionRef::Full),
+            Held::Warm(_) | Held::Cold(_) => None,
         }
     }
 
@@ -66,7 +64,7 @@ impl KeyView<'_> {
         if entry.kind() != T::KIND {
             return Err(ValueError::WrongType);
         }
-        if let ValueRef::Object(_) = entry.value() {
+        if let Held::Warm(ValueRef::Object(_)) = entry.value() {
             let (table, place) = self.table_for_write(key, place);
             return table
                 .entry_mut(place)
@@ -76,10 +74,8 @@ impl KeyView<'_> {
                 .ok_or(ValueError::WrongType);
         }
         match self.table().entry(place).value() {
-            ValueRef::Packed(_, bytes) => Ok(Some(CollectionMut::Packed(bytes))),
-            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Object(_) => {
-                Err(ValueError::WrongType)
-            }
+            Held::Warm(ValueRef::Packed(_, bytes)) => Ok(Some(CollectionMut::Packed(bytes))),
+            Held::Warm(_) | Held::Cold(_) => Err(ValueError::WrongType),
         }
     }
 

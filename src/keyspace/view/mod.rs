@@ -20,7 +20,7 @@ use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::base::clock::Now;
-use crate::types::value::{Expiry, Kind, NewStr, ValueError, ValueRef};
+use crate::types::value::{Expiry, Held, Kind, NewStr, ValueError};
 
 /// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
 /// never matches.
@@ -385,8 +385,8 @@ impl KeyView<'_> {
         Some(self.table().entry(place).kind())
     }
 
-    /// Returns the value of any type, without updating statistics or the access clock.
-    pub fn value(&mut self, key: &[u8]) -> Option<ValueRef<'_>> {
+    /// Returns the value of any type or its stub, without updating statistics or the access clock.
+    pub fn value(&mut self, key: &[u8]) -> Option<Held<'_>> {
         let place = self.lookup(key)?;
         Some(self.table().entry(place).value())
     }

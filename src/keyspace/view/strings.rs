@@ -176,7 +176,7 @@ impl KeyView<'_> {
         if space.compressor.is_on {
             space.compressor.on_modify(entry, min_len);
         }
-        Ok(entry.bytes_mut(min_len))
+        entry.bytes_mut(min_len).ok_or(ValueError::Unreadable)
     }
 }
 

@@ -198,7 +198,7 @@ impl Data {
         now: Now,
         max_bytes: usize,
     ) -> Option<(Stub, Render)> {
-        let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Unreadable.into())?;
+        let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Deferred.into())?;
         rare_path!("a read of a cold value is deferred");
         let (args, Call { handler, proto, .. }) = (args.to_owned(), *call);
         let Data { max_bulk_bytes, encodings, compression, dialect, .. } = *self;
@@ -217,7 +217,7 @@ impl Data {
             out.pieces().into_iter().for_each(|piece| reply.extend_from_slice(piece));
             // Dropping the keyspace would queue a table for lazy freeing, which cannot keep pace with reads.
             if stub.is_table() {
-                drop(space.view_at(0, now, &policy).take(args.get(1)));
+                drop(space.view_at(0, now, &policy).take_moving(args.get(1)));
             }
         };
         Some((stub, Arc::new(render)))

@@ -12,7 +12,7 @@ use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
 use crate::commands::traits::CombinedFlags;
-use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next, ValueRef};
+use crate::keyspace::{Expiry, ExpiryMode, Held, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::shard::control::ControlRequest;
@@ -422,8 +422,8 @@ fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Resu
     let mut view = data.view(database, env.now, false);
     let expires = view.expire_at_ms(key).flatten().into();
     Ok(match view.value(key) {
-        Some(ValueRef::Cold(stub)) => stub.with_value(&stub.read()?, |value| digest::value_digest(value, expires)),
-        Some(value) => digest::value_digest(value, expires),
+        Some(Held::Cold(stub)) => stub.with_value(&stub.read()?, |value| digest::value_digest(value, expires)),
+        Some(Held::Warm(value)) => digest::value_digest(value, expires),
         None => Digest::default(),
     })
 }
@@ -442,11 +442,12 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>
             let next =
                 keyspace.for_each_from(database, cursor, KEYS_PER_FETCH, env.now.unix_ms, |key, value, expiry| {
                     any = true;
-                    if let ValueRef::Cold(stub) = value {
-                        cold.push((key.to_vec(), expiry));
-                        stubs.push(stub.clone());
-                    } else {
-                        joined.join(&digest::key_digest(key, value, expiry.into()));
+                    match value {
+                        Held::Warm(value) => joined.join(&digest::key_digest(key, value, expiry.into())),
+                        Held::Cold(stub) => {
+                            cold.push((key.to_vec(), expiry));
+                            stubs.push(stub.clone());
+                        }
                     }
                 });
             for ((key, expiry), (stub, bytes)) in cold.into_iter().zip(Values::read(stubs).iter()) {

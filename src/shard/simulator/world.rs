@@ -338,7 +338,7 @@ impl World {
             self.with(core, |shard, _| {
                 for db in 0..shard.data.keyspace().databases() {
                     let next = shard.data.keyspace().for_each_from(db, 0, usize::MAX, 0, |key, value, expiry| {
-                        let digest = key_digest(key, value, expiry.into()).hex();
+                        let digest = key_digest(key, value.warm().expect("no tier"), expiry.into()).hex();
                         let expires = expiry.map_or_else(String::new, |at_ms| format!(" until {at_ms}"));
                         data.insert((db, String::from_utf8_lossy(key).into_owned()), digest[..8].to_owned() + &expires);
                     });

@@ -32,7 +32,6 @@ impl Cursor {
             ValueRef::Str(StrRef::Inline(bytes)) => to.add(string(key, bytes)),
             ValueRef::Str(StrRef::Shared(bytes)) => to.add(string(key, bytes)),
             ValueRef::Compressed(text) => to.add(text.with_plain(|bytes| string(key, bytes))),
-            ValueRef::Cold(_) => unreachable!("a cold value is fetched first"),
             ValueRef::Packed(kind, bytes) => self.add_packed(to, key, kind, bytes),
             ValueRef::Object(object) => return self.add_elements(to, key, object),
         }

@@ -12,7 +12,7 @@ use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{self, Transit};
 use crate::cluster::migration::write_restore;
 use crate::journal::log::LogBatch;
-use crate::keyspace::{Exported, MergedKey, ValueRef};
+use crate::keyspace::MergedKey;
 use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_LOGGED_BYTES_PER_STEP;
@@ -36,14 +36,17 @@ impl StepLog {
         match change {
             _ if self.is_incomplete => {}
             MergedKey::Removed { db, key } => self.commands.words(db, &[b"DEL", key]),
-            // The snapshot that replaces an incomplete log fetches its values in the background.
-            MergedKey::Stored(Exported { value: ValueRef::Cold(_), .. }) => self.is_incomplete = true,
             MergedKey::Stored(stored) => {
+                // The snapshot that replaces an incomplete log fetches its values in the background.
+                let Ok(warm) = stored.warm() else {
+                    self.is_incomplete = true;
+                    return;
+                };
                 let bytes = self.commands.bytes.len() + stored.approximate_bytes();
                 // The payload is copied, and the buffer may double.
                 self.is_incomplete = bytes > threshold!(MAX_LOGGED_BYTES_PER_STEP) || !transit::may_allocate(3 * bytes);
                 if !self.is_incomplete {
-                    write_restore(&mut self.commands, stored);
+                    write_restore(&mut self.commands, warm);
                 }
             }
         }

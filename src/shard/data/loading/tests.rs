@@ -49,11 +49,11 @@ fn digest(space: &Keyspace) -> Vec<Key> {
     let mut all = Vec::new();
     for db in 0..space.databases() {
         let next = space.for_each_from(db, 0, usize::MAX, 0, |key, value, expiry| {
-            let value = match value {
+            let value = match value.warm().unwrap() {
                 ValueRef::Str(StrRef::Int(number)) => number.to_string().into_bytes(),
                 ValueRef::Str(StrRef::Inline(text)) => text.to_vec(),
                 ValueRef::Str(StrRef::Shared(text)) => text.to_vec(),
-                ValueRef::Compressed(_) | ValueRef::Cold(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
+                ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
                     unreachable!("only strings are loaded")
                 }
             };

@@ -4,7 +4,7 @@
 use super::{Fetch, FetchedKeys, Footprint};
 use crate::commands::undo::PlannedWrite;
 use crate::commands::{Command, Flags};
-use crate::keyspace::{KeyHash, UndoCost, ValueRef};
+use crate::keyspace::{Held, KeyHash, UndoCost, ValueRef};
 use crate::resp::Args;
 use crate::session::hold::Hold;
 use crate::shard::data::Data;
@@ -244,7 +244,7 @@ impl KeyClaims<'_> {
         known.was_read = true;
         if let Some(write) = write
             && let Some((value, expiry)) = space.unexpired_value(db, hash, key, footprint.now_ms)
-            && (most > UndoCost::Small || !matches!(value, ValueRef::Object(_)))
+            && (most > UndoCost::Small || !matches!(value, Held::Warm(ValueRef::Object(_))))
             && footprint.parts.save(db, hash, |saver| write.save_parts(value, expiry, saver))
         {
             return Ok(());
