@@ -42,7 +42,7 @@ impl<'a> Exported<'a, Held<'a>> {
             Held::Warm(ValueRef::Str(StrRef::Inline(bytes)) | ValueRef::Packed(_, bytes)) => bytes.len(),
             Held::Warm(ValueRef::Str(StrRef::Shared(text))) => text.len(),
             Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
-            Held::Cold(stub) => stub.len(),
+            Held::Cold(stub) => stub.max_plain_len(),
             Held::Warm(ValueRef::Object(object)) => approximate_bytes(object),
         };
         self.key.len() + value_bytes

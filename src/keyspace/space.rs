@@ -290,7 +290,7 @@ impl Keyspace {
             Some(entry) if entry.is_lent() => None,
             Some(entry) => Some(match entry.value() {
                 Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
-                Held::Cold(stub) => stub.len(),
+                Held::Cold(stub) => stub.max_plain_len(),
                 Held::Warm(ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_)) => entry.heap_bytes(),
             }),
             None => Some(0),

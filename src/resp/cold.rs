@@ -30,7 +30,7 @@ pub struct ColdReply {
 
 impl ColdReply {
     pub(super) fn held_bytes(&self) -> usize {
-        self.stub.len() + self.read.as_ref().map_or(0, |(_, request_bytes)| *request_bytes)
+        self.stub.max_plain_len() + self.read.as_ref().map_or(0, |(_, request_bytes)| *request_bytes)
     }
 
     /// Reads the value at once, as for a script.
@@ -42,7 +42,10 @@ impl ColdReply {
 
     fn write(&self, out: &mut Vec<u8>, value: Result<&[u8], Unreadable>) {
         match (value, &self.read) {
-            (Ok(text), None) => write_bulk(out, text),
+            (Ok(bytes), None) => match self.stub.compressed(bytes) {
+                Some(text) => text.with_plain(|text| write_bulk(out, text)),
+                None => write_bulk(out, bytes),
+            },
             (Ok(bytes), Some((render, _))) => render(&self.stub, bytes, out),
             (Err(Unreadable), _) => out.extend(format!("-{UNREADABLE}\r\n").bytes()),
         }
@@ -67,7 +70,10 @@ impl Out {
 
     /// Returns the part of the length that is still on the disk.
     pub(crate) fn cold_bytes(&self) -> usize {
-        self.attached.iter().map(|(_, part)| if let Attachment::Cold(cold) = part { cold.stub.len() } else { 0 }).sum()
+        self.attached
+            .iter()
+            .map(|(_, part)| if let Attachment::Cold(cold) = part { cold.stub.max_plain_len() } else { 0 })
+            .sum()
     }
 
     #[inline]
@@ -100,8 +106,8 @@ impl ColdOutput {
         }
         let mut bytes = 0;
         let fits = |stub: &&Stub| {
-            bytes += stub.len();
-            bytes - stub.len() < threshold!(COLD_PIECE_BYTES)
+            bytes += stub.max_plain_len();
+            bytes - stub.max_plain_len() < threshold!(COLD_PIECE_BYTES)
         };
         Some(self.cold_replies().map(|(_, stub)| stub).take_while(fits).cloned().collect())
     }
@@ -109,7 +115,7 @@ impl ColdOutput {
     /// Builds the next piece. `on_error` gets the text of each error reply.
     pub(crate) fn fill(&mut self, values: &Values, mut on_error: impl FnMut(&[u8])) {
         self.is_fetching = false;
-        self.piece.reserve(values.iter().map(|(stub, _)| stub.len() + super::writer::BULK_FRAME_BYTES).sum());
+        self.piece.reserve(values.iter().map(|(stub, _)| stub.max_plain_len() + super::writer::BULK_FRAME_BYTES).sum());
         self.advance_from(self.from.attached);
         // Replies may be far longer than their values. The rest is then fetched again.
         let max_bytes = self.piece.len() + MAX_PIECE_GROWTH * threshold!(COLD_PIECE_BYTES);

@@ -1,7 +1,9 @@
 //! The in-memory format of a compressed string: independent LZ4 blocks, each after its length in two bytes.
 //!
-//! Blocks let a long string be compressed in several steps, and a part of it be read without the rest. The format never
-//! leaves the process, so the data is trusted. Knows nothing about which strings are compressed.
+//! Blocks let a long string be compressed in several steps, and a part of it be read without the rest. The data is
+//! trusted: it leaves the process only for the SSD tier, whose records have checksums.
+//!
+//! Knows nothing about which strings are compressed.
 
 use std::ops::Range;
 
@@ -39,6 +41,22 @@ impl<'a> CompressedStr<'a> {
     /// `head` and `tail` together are the output of [`append_blocks`] for a string of `plain_len` bytes.
     pub(crate) fn new(head: &'a [u8], tail: &'a [u8], plain_len: usize) -> Self {
         Self { head, tail, plain_len }
+    }
+
+    /// Returns the form for the SSD tier: the original length in four bytes, then the blocks.
+    pub(super) fn to_record(self) -> Vec<u8> {
+        [&(self.plain_len as u32).to_le_bytes(), self.head, self.tail].concat()
+    }
+
+    /// Borrows the output of [`CompressedStr::to_record`].
+    pub(super) fn from_record(record: &'a [u8]) -> Self {
+        let (length, blocks) = record.split_at(size_of::<u32>());
+        Self::new(blocks, &[], u32::from_le_bytes(std::array::from_fn(|at| length[at])) as usize)
+    }
+
+    /// Returns the two pieces of the blocks.
+    pub(crate) fn pieces(self) -> [&'a [u8]; 2] {
+        [self.head, self.tail]
     }
 
     /// Returns the length of the original string.
@@ -129,6 +147,7 @@ mod tests {
         for cut in [0, 1, 2, 1000, second, second + 1, second + 2, stored.len() - 1, stored.len()] {
             let text = CompressedStr::new(&stored[..cut], &stored[cut..], plain.len());
             assert!(text.to_vec() == plain && text.with_plain(|bytes| bytes == plain), "cut at {cut}");
+            assert!(CompressedStr::from_record(&text.to_record()).to_vec() == plain, "cut at {cut}");
             for range in
                 [0..1, BLOCK_BYTES - 1..BLOCK_BYTES + 1, BLOCK_BYTES..2 * BLOCK_BYTES, plain.len() - 1..plain.len()]
             {

@@ -27,6 +27,7 @@ mod sorted_sets;
 mod stream_groups;
 mod tier;
 mod tier_budgets;
+mod tier_compression;
 mod tier_fetching;
 mod tier_operation;
 mod tracking;

@@ -243,9 +243,12 @@ fn random_commands_get_the_same_replies_as_without_a_tier() {
             assert!(conn.argv(&command) == expected.argv(&command), "{}", command[0].escape_ascii());
         }
         conn.ok("SELECT 5");
+        // Compressed, these would be too short to push the other values out of the open extents.
+        node.set("value-compression", "no");
         assert_eq!(set(&mut conn, 0..500), 0);
         conn.ok("CONFIG SET maxmemory 1");
         wait_until("all is spilled", || conn.cmd("SET probe x").is_error());
+        node.set("value-compression", "lz4");
         ["FLUSHDB", "SELECT 0", "CONFIG SET maxmemory 0"].iter().for_each(|line| drop(conn.ok(line)));
     }
     assert!(info_number(&mut conn, "tier_hits") > 50 && info_number(&mut conn, "tier_blocking_reads") > 0);

@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //! - Making an entry cold or warm keeps its key, expiry, access clock and snapshot mark.
+//! - The stub of a compressed string is followed by the plain length in four bytes, so STRLEN needs no disk.
 
 use super::encoding::{Encoding, StoredValue};
 use super::{Entry, MODIFIED_IN_PLACE_BIT};
@@ -12,6 +13,8 @@ use crate::tier::{self, Packer, Stub};
 const READ_BIT: u32 = 1 << 30;
 /// A cold entry counts its reads in two bits.
 const COLD_READS_MASK: u32 = READ_BIT | MODIFIED_IN_PLACE_BIT;
+/// A stub and the plain length of its compressed string.
+const LONG_STUB_BYTES: usize = size_of::<Stub>() + size_of::<u32>();
 
 impl Entry {
     #[inline]
@@ -23,6 +26,18 @@ impl Entry {
     pub(in crate::keyspace) fn stub(&self) -> Option<&Stub> {
         // SAFETY: this encoding stores a stub, which needs no alignment.
         self.is_cold().then(|| unsafe { &*self.block().add(self.shape().value_at).cast::<Stub>() })
+    }
+
+    /// Returns the plain length of a compressed string, whether that is warm or cold.
+    pub(in crate::keyspace) fn decompressed_len(&self) -> Option<usize> {
+        if self.is_compressed() {
+            return Some(self.compressed().plain_len());
+        }
+        (self.is_cold() && self.lengths().value == LONG_STUB_BYTES).then(|| {
+            let at = self.shape().value_at + size_of::<Stub>();
+            // SAFETY: the value has four initialised bytes after its stub.
+            unsafe { self.block().add(at).cast::<u32>().read_unaligned() as usize }
+        })
     }
 
     /// Returns the length of a value that may move to the tier.
@@ -41,30 +56,43 @@ impl Entry {
 
     pub(in crate::keyspace) fn make_cold(&mut self, stub: Stub) {
         self.assert_not_lent();
-        self.exchange_for(self.with_stub(stub));
+        self.exchange_for(self.with_stub(stub, self.decompressed_len()));
     }
 
-    /// Replaces the stub with its `bytes`.
+    /// Replaces the stub with its `bytes`. A compressed string stays compressed.
     pub(in crate::keyspace) fn make_warm(&mut self, bytes: &[u8]) {
         self.assert_not_lent();
-        let value = match (self.stub().and_then(|stub| stub.object(bytes)), self.kind()) {
-            (Some(object), _) => StoredValue::Object(object),
-            (None, Kind::String) => StoredValue::of(NewStr::Copy(bytes)),
-            (None, kind) => StoredValue::Packed(kind, bytes),
+        let warm = match self.stub().and_then(|stub| stub.compressed(bytes)) {
+            Some(text) => self.with_compressed(text),
+            None => self.with_value(match (self.stub().and_then(|stub| stub.object(bytes)), self.kind()) {
+                (Some(object), _) => StoredValue::Object(object),
+                (None, Kind::String) => StoredValue::of(NewStr::Copy(bytes)),
+                (None, kind) => StoredValue::Packed(kind, bytes),
+            }),
         };
-        self.exchange_for(self.with_value(value));
+        self.exchange_for(warm);
         self.count_read();
     }
 
-    /// Returns a new cold entry with this key, expiry and access clock.
-    pub(in crate::keyspace) fn with_stub(&self, stub: Stub) -> Entry {
+    /// Returns a new cold entry with this key, expiry and access clock. A compressed string needs its
+    /// [`Entry::decompressed_len`].
+    pub(in crate::keyspace) fn with_stub(&self, stub: Stub, decompressed_len: Option<usize>) -> Entry {
+        debug_assert_eq!(stub.is_compressed(), decompressed_len.is_some());
+        let mut room = [0; LONG_STUB_BYTES];
+        let room = match decompressed_len {
+            Some(len) => {
+                room[size_of::<Stub>()..].copy_from_slice(&(len as u32).to_ne_bytes());
+                &room[..]
+            }
+            None => &room[..size_of::<Stub>()],
+        };
         // Both encodings have the same layout.
-        let mut entry = self.with_value(StoredValue::Inline(&[0; size_of::<Stub>()]));
+        let mut entry = self.with_value(StoredValue::Inline(room));
         entry.set_header_word(
             entry.header_word() & !Encoding::MASK | (Encoding::cold(stub.kind()) as u32) << Encoding::SHIFT,
         );
         stub.count_entry(1, self.key());
-        // SAFETY: the value has the size of a stub, which needs no alignment.
+        // SAFETY: the value starts with room for a stub, which needs no alignment.
         unsafe { entry.block().add(entry.shape().value_at).cast::<Stub>().write(stub) };
         entry
     }

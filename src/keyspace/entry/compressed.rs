@@ -24,6 +24,7 @@ pub(in crate::keyspace) const MIN_VALUE_BYTES: usize = 512;
 /// Longer strings are not compressed, because a command that needs all of one would stall the shard for many
 /// milliseconds.
 pub(in crate::keyspace) const MAX_VALUE_BYTES: usize = 1 << 20;
+const _: () = assert!(MAX_VALUE_BYTES <= crate::types::cold::MAX_LABELLED_BYTES);
 
 /// The bytes before the blocks of a compressed value.
 pub(in crate::keyspace) const HEADER_BYTES: usize = size_of::<Header>();
@@ -97,12 +98,22 @@ impl Entry {
         if stored.len() > plain_bytes - plain_bytes / 8 {
             return self.set_header_word(self.header_word() | INCOMPRESSIBLE_BIT);
         }
+        self.exchange_for(self.with_blocks(stored, plain_bytes));
+    }
+
+    /// Returns a new entry with this key, expiry and access clock, and a copy of `text`.
+    pub(super) fn with_compressed(&self, text: CompressedStr<'_>) -> Entry {
+        let [head, tail] = text.pieces();
+        self.with_blocks(&[&[0; HEADER_BYTES], head, tail].concat(), text.plain_len())
+    }
+
+    /// Builds a compressed entry from `stored`, which is as for [`Entry::store_compressed`].
+    fn with_blocks(&self, stored: &[u8], plain_bytes: usize) -> Entry {
         // Leave room for an expiry, so that setting one does not move the entry to the next size class.
         let before_value = self.lengths().key_at(true) + self.key().len();
         let tail_bytes = best_tail_bytes(before_value + stored.len()).min(stored.len() - HEADER_BYTES);
         let (inline, tail) = stored.split_at(stored.len() - tail_bytes);
-        let compressed = self.with_compressed_value(inline, tail, plain_bytes);
-        self.exchange_for(compressed);
+        self.with_compressed_value(inline, tail, plain_bytes)
     }
 
     /// Replaces a compressed string with the original.

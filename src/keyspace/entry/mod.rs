@@ -406,7 +406,7 @@ impl Entry {
             }
             Held::Warm(ValueRef::Str(StrRef::Inline(text))) => StoredValue::Growing(text.into()),
             Held::Warm(ValueRef::Str(StrRef::Shared(text))) => StoredValue::Shared(text.clone()),
-            Held::Cold(stub) => return self.with_stub(stub.clone()),
+            Held::Cold(stub) => return self.with_stub(stub.clone(), self.decompressed_len()),
             Held::Warm(ValueRef::Compressed(_)) => return self.duplicate_compressed(),
             Held::Warm(ValueRef::Packed(kind, bytes)) => StoredValue::Packed(kind, bytes),
             Held::Warm(ValueRef::Object(object)) => StoredValue::Object(Box::new(object.clone())),

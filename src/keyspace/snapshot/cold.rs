@@ -71,7 +71,7 @@ impl Snapshot {
         let bytes = entry.heap_bytes() + 2 * size_of::<ColdKey>();
         let key = ColdKey { db, entry: entry.duplicate_key(), stub: stub.clone(), bytes, _transit: Transit::of(bytes) };
         self.queued_bytes += key.bytes;
-        self.cold.waiting_bytes += stub.len();
+        self.cold.waiting_bytes += stub.max_plain_len();
         self.cold.waiting.push_back(key);
     }
 
@@ -88,7 +88,7 @@ impl Snapshot {
         if !window.keys.is_empty() {
             self.cold.fetched.push_front((window, values));
         }
-        Some(key.stub.len())
+        Some(key.stub.max_plain_len())
     }
 
     fn write_fetched(&mut self, db: u32, entry: &Entry, value: ValueRef<'_>) {
@@ -126,7 +126,7 @@ impl Keyspace {
         while cold.waiting_bytes > rest_bytes
             && let Some(key) = cold.waiting.pop_front()
         {
-            cold.waiting_bytes -= key.stub.len();
+            cold.waiting_bytes -= key.stub.max_plain_len();
             stubs.push(key.stub.clone());
             keys.push(key);
         }

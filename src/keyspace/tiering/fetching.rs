@@ -111,8 +111,8 @@ impl Keyspace {
             rare_path!("a value is fetched for a request");
             stub.count_hit();
             entry.make_warm(bytes);
-            self.tiering.spiller.note_stored(bytes.len());
-            self.tiering.pins.add(hash, bytes.len(), max_bytes, now_ms);
+            self.tiering.spiller.note_stored(stub.max_plain_len());
+            self.tiering.pins.add(hash, stub.max_plain_len(), max_bytes, now_ms);
             self.compressor.request_pass();
         }
     }

@@ -24,7 +24,7 @@ impl Collector for KeySizes {
             Held::Warm(ValueRef::Str(StrRef::Inline(text))) => text.len(),
             Held::Warm(ValueRef::Str(StrRef::Shared(text))) => text.len(),
             Held::Warm(ValueRef::Compressed(text)) => text.plain_len(),
-            Held::Cold(stub) => stub.rounded_fields().unwrap_or(stub.len()),
+            Held::Cold(stub) => stub.rounded_fields().or(entry.decompressed_len()).unwrap_or(stub.len()),
             Held::Warm(ValueRef::Packed(Kind::List, bytes)) => list::compact::len(bytes),
             Held::Warm(ValueRef::Packed(Kind::Set, bytes)) => set::compact::len(bytes),
             Held::Warm(ValueRef::Packed(Kind::Zset, bytes)) => zset::compact::len(bytes),

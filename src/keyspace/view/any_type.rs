@@ -9,7 +9,7 @@ use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Va
 /// A value on its way to another key. A cold one stays in the tier.
 pub(crate) enum MovingValue {
     Warm(DetachedValue),
-    Cold { stub: Stub, expire_at_ms: Option<u64> },
+    Cold { stub: Stub, decompressed_len: Option<usize>, expire_at_ms: Option<u64> },
 }
 
 impl KeyView<'_> {
@@ -20,9 +20,10 @@ impl KeyView<'_> {
         let entry = self.remove_at(hash, key, place);
         self.record_modification(hash, key);
         let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
+        let decompressed_len = entry.decompressed_len();
         Some(match entry.into_value() {
             Ok(value) => MovingValue::Warm(DetachedValue { value, raw, expire_at_ms }),
-            Err(stub) => MovingValue::Cold { stub, expire_at_ms },
+            Err(stub) => MovingValue::Cold { stub, decompressed_len, expire_at_ms },
         })
     }
 
@@ -30,11 +31,11 @@ impl KeyView<'_> {
     pub(crate) fn put_moving(&mut self, key: &[u8], value: MovingValue) {
         match value {
             MovingValue::Warm(taken) => self.put(key, taken),
-            MovingValue::Cold { stub, expire_at_ms } => {
+            MovingValue::Cold { stub, decompressed_len, expire_at_ms } => {
                 self.discard(key);
                 let hash = self.hash(key);
                 let empty = Entry::new(hash.tag(), key, NewStr::Copy(b""), expire_at_ms, self.new_clock(hash));
-                self.insert_entry(hash, empty.with_stub(stub));
+                self.insert_entry(hash, empty.with_stub(stub, decompressed_len));
                 self.record_creation(hash, key);
                 self.record_modification(hash, key);
             }

@@ -26,13 +26,15 @@ impl KeyView<'_> {
         self.space.tiering.is_on && self.table().entry(place).stub().is_some_and(|stub| stub.kind() == kind)
     }
 
-    /// Counts an access to the cold value at `place`, and reads it.
+    /// Counts an access to the cold value at `place`, and returns its plain bytes.
     #[cold]
     pub(super) fn cold_bytes(&mut self, place: EntryPlace) -> Result<&Bytes, ValueError> {
         self.touch_at(place);
         self.count_use(place);
         let bytes = self.read_if_cold(place)?.ok_or(ValueError::WrongType)?;
-        Ok(self.space.compressor.keep(bytes))
+        let compressed = self.table().entry(place).stub().and_then(|stub| stub.compressed(&bytes));
+        let plain = compressed.map(|text| text.to_vec()).unwrap_or(bytes);
+        Ok(self.space.compressor.keep(plain))
     }
 
     #[inline]
@@ -82,7 +84,7 @@ impl KeyView<'_> {
         Ok(place)
     }
 
-    /// Reads the value at `place` if it is cold.
+    /// Reads the value at `place` as the tier stores it, if it is cold.
     #[inline]
     pub(super) fn read_if_cold(&mut self, place: EntryPlace) -> Result<Option<Vec<u8>>, ValueError> {
         self.table().entry(place).stub().cloned().map(|stub| self.read_cold(&stub)).transpose()

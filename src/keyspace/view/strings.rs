@@ -165,9 +165,9 @@ impl KeyView<'_> {
         let (db, place) = (self.db, self.table_for_write(key, place).1);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
-        if let Some(text) = cold {
-            entry.make_warm(&text);
-            space.tiering.warmed_bytes += text.len();
+        if let Some(bytes) = cold {
+            entry.make_warm(&bytes);
+            space.tiering.warmed_bytes += length_of(entry);
         }
         if space.tiering.is_on {
             space.tiering.spiller.note_value(min_len.max(length_of(entry)));
@@ -187,7 +187,7 @@ fn warm_string<'a>(entry: &'a Entry, compressor: &'a mut Compressor) -> StrRef<'
 
 fn length_of(entry: &Entry) -> usize {
     if let Some(stub) = entry.stub() {
-        return stub.len();
+        return entry.decompressed_len().unwrap_or(stub.len());
     } else if entry.is_compressed() {
         return entry.compressed().plain_len();
     }

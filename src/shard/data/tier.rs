@@ -164,7 +164,7 @@ impl TierDriver {
 }
 
 fn total_bytes(stubs: &[Stub]) -> usize {
-    stubs.iter().map(Stub::len).sum()
+    stubs.iter().map(Stub::max_plain_len).sum()
 }
 
 impl Data {

@@ -241,6 +241,11 @@ impl Plan {
                 // Most hashes and documents are short.
                 plan.thresholds.insert_str(0, "MIN_COLD_BYTES=45 ");
             }
+            if rng.chance(3) {
+                // Compressed strings have a form of their own in the tier.
+                plan.settings.retain(|line| !line.starts_with("value-compression"));
+                plan.settings.push("value-compression lz4".to_owned());
+            }
         }
         plan
     }

@@ -44,6 +44,14 @@ pub(super) const LATE_FETCHES: Scene = Scene {
     play: overtake_fetches,
 };
 
+pub(super) const COLD_COMPRESSED: Scene = Scene {
+    name: "cold-compressed",
+    plan: |seed| Plan { settings: vec!["value-compression lz4".to_owned()], ..(LATE_FETCHES.plan)(seed) },
+    paths: &["a compressed string is spilled", "a cold value is promoted", "the tier reclaims space"],
+    min_plays: 2,
+    play: churn_compressed_strings,
+};
+
 /// All values have one length, so that only their content and their place on the disk differ.
 fn lines(choices: &str, keys: impl Iterator<Item = usize>, rng: &mut Rng) -> String {
     let line = |key: usize| {
@@ -72,4 +80,22 @@ fn overtake_fetches(twins: &mut Twins, rng: &mut Rng) {
         twins.run_lines(&lines(EDITS, (rng.below(20)..KEYS).step_by(20), rng));
         twins.assert_equal(twins.nodes.primary());
     }
+}
+
+/// Overwrites scattered keys, so that reclaiming moves the others.
+fn churn_compressed_strings(twins: &mut Twins, rng: &mut Rng) {
+    const USES: &str = "STRLEN s#;|MGET s# s# s# s#;|GETRANGE s# 400 -2;|APPEND s# x;|COPY s# s0 REPLACE;|\
+        RENAME s# new;STRLEN new;RENAME new s#;|PEXPIREAT s# 4000000000000;STRLEN s#;";
+    twins.run_lines("FLUSHALL");
+    for step in [1, 2, 3, 5, 2, 3, 5] {
+        let keys = (rng.below(step)..KEYS).step_by(step);
+        let set = |key: usize| {
+            let half: String = (0..60).map(|_| format!("{:016x}", rng.next())).collect();
+            format!("SET s{key} {half}{half};")
+        };
+        twins.run_lines(&keys.map(set).collect::<String>());
+        sleep(SETTLING);
+        twins.run_lines(&lines(USES, (rng.below(7)..KEYS).step_by(7), rng));
+    }
+    twins.assert_equal(twins.nodes.primary());
 }

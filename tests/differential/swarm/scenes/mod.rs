@@ -37,6 +37,7 @@ pub(super) const ALL: &[Scene] = &[
     snapshots::FULL_SYNC,
     snapshots::REPAIR,
     cold_values::LATE_FETCHES,
+    cold_values::COLD_COMPRESSED,
     crowds::THROTTLED,
     crowds::FULL_MEMORY,
     crowds::SHORT_HEADROOM,
