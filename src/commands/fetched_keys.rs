@@ -30,11 +30,10 @@ fn needs_values(command: &Command, args: &Args<'_>, has_collections: bool) -> bo
             "set" => args.iter_from(3).any(|word| Comparison::from_word(word).is_some()),
             _ => false,
         },
-        Group::Bitmap | Group::HyperLogLog => !command.cost().reads_one_value(),
+        Group::Bitmap | Group::HyperLogLog => !command.is_deferrable,
         Group::Hash | Group::Json if has_collections => match command.name {
-            "hrandfield" => true,
             "json.set" | "json.del" | "json.forget" => !args.opt(2).is_none_or(is_root),
-            _ => !command.cost().reads_one_value(),
+            _ => !command.is_deferrable,
         },
         Group::Generic => command.name == "copy",
         _ => false,

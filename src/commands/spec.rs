@@ -16,6 +16,8 @@ pub struct Command {
     /// The cost, unless it follows from the flags and keys.
     pub stated_cost: Option<Cost>,
     pub growth: Growth,
+    /// Whether the command is [deferrable](Command::deferrable).
+    pub is_deferrable: bool,
     pub keys: &'static [KeySpec],
     pub group: Group,
     /// The explicit ACL categories, in addition to those derived from `flags` and `group`.
@@ -48,6 +50,7 @@ impl Command {
             flags: Flags::NONE,
             stated_cost: None,
             growth: Growth::Carried,
+            is_deferrable: false,
             keys: &[],
             group,
             acl: Acl::NONE,

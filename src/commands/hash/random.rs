@@ -41,8 +41,6 @@ impl ReplyContent {
 
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(crate) fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    // A deferred read has neither the shard's random numbers nor room for an endless reply.
-    ctx.keys.defer_cold_reads(false);
     let key = args.get(1);
     if args.len() > 2 {
         return reply_with_count(ctx, args);

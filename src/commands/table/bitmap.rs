@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("bitcount", -2, bitmap::bitcount)
         .about("2.6.0", COMPLEXITY_BY_LENGTH, "Counts the bits that are set in a string.")
         .syntax("key [start [end [BYTE | BIT]]]")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("bitfield", -2, bitmap::bitfield)
         .grows(Growth::Padded(bitmap::bitfield_length))
@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("bitfield_ro", -2, bitmap::bitfield_ro)
         .about("6.0.0", COMPLEXITY_BY_OPERATIONS, "Reads integers of any width within a string.")
         .syntax("key [GET encoding offset [GET encoding offset ...]]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("bitop", -4, bitmap::bitop)
         .grows(Growth::NewValue)
@@ -39,12 +39,12 @@ pub(super) const COMMANDS: &[Command] = &[
     command("bitpos", -3, bitmap::bitpos)
         .about("2.8.7", COMPLEXITY_BY_LENGTH, "Finds the first set or clear bit of a string.")
         .syntax("key bit [start [end [BYTE | BIT]]]")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("getbit", 3, bitmap::getbit)
         .about("2.2.0", COMPLEXITY_O1, "Returns one bit of a string.")
         .syntax("key offset")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("setbit", 4, bitmap::setbit)
         .grows(Growth::Padded(bitmap::setbit_length))

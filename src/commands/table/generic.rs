@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .costs(Cost::UnboundedRead)
         .about("2.6.0", COMPLEXITY_SERIALIZATION, "Returns the value of a key in the format that RESTORE accepts.")
         .syntax("key")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     command("exists", -2, generic::exists)

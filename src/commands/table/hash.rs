@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hexists", 3, hash::hexists)
         .about("2.0.0", COMPLEXITY_O1, "Returns whether a hash has a field.")
         .syntax("key field")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO)]),
     command("hexpire", -6, hash::hexpire)
         .about("7.4.0", COMPLEXITY_BY_FIELDS, "Sets the time to live of fields in seconds.")
@@ -35,17 +35,17 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hexpiretime", -5, hash::hexpiretime)
         .about("7.4.0", COMPLEXITY_BY_FIELDS, "Returns when fields expire, as Unix times in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("hget", 3, hash::hget)
         .about("2.0.0", COMPLEXITY_O1, "Returns the value of a field.")
         .syntax("key field")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("hgetall", 2, hash::hgetall)
         .about("2.0.0", COMPLEXITY_BY_SIZE, "Returns all fields of a hash with their values.")
         .syntax("key")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     command("hgetdel", -5, hash::hgetdel)
@@ -73,18 +73,18 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hkeys", 2, hash::hkeys)
         .about("2.0.0", COMPLEXITY_BY_SIZE, "Returns the names of all fields of a hash.")
         .syntax("key")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     command("hlen", 2, hash::hlen)
         .about("2.0.0", COMPLEXITY_O1, "Returns how many fields a hash has.")
         .syntax("key")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO)]),
     command("hmget", -3, hash::hmget)
         .about("2.0.0", COMPLEXITY_BY_FIELDS, "Returns the values of several fields.")
         .syntax("key field [field ...]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("hmset", -4, hash::hmset)
         .about("2.0.0", COMPLEXITY_BY_FIELDS, "Sets several fields of a hash.")
@@ -110,14 +110,15 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hpexpiretime", -5, hash::hpexpiretime)
         .about("7.4.0", COMPLEXITY_BY_FIELDS, "Returns when fields expire, as Unix times in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("hpttl", -5, hash::hpttl)
         .about("7.4.0", COMPLEXITY_BY_FIELDS, "Returns the time to live of fields in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
+    // Not deferrable: it needs the shard's random numbers, and its reply may be endless.
     command("hrandfield", -2, hash::hrandfield)
         .about("6.2.0", "O(N) where N is the number of fields returned.", "Returns random fields of a hash.")
         .syntax("key [count [WITHVALUES]]")
@@ -127,7 +128,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hscan", -3, hash::hscan)
         .about("2.8.0", "O(1) per call, O(N) for all N fields.", "Iterates incrementally over the fields of a hash.")
         .syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     command("hset", -4, hash::hset)
@@ -150,18 +151,18 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hstrlen", 3, hash::hstrlen)
         .about("3.2.0", COMPLEXITY_O1, "Returns the length of a field's value in bytes.")
         .syntax("key field")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO)]),
     command("httl", -5, hash::httl)
         .about("7.4.0", COMPLEXITY_BY_FIELDS, "Returns the time to live of fields in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     command("hvals", 2, hash::hvals)
         .about("2.0.0", COMPLEXITY_BY_SIZE, "Returns the values of all fields of a hash.")
         .syntax("key")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .tips(&[TIP_NONDETERMINISTIC_ORDER]),
 ];

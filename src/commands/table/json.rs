@@ -37,12 +37,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("1.0.0", PER_BYTE, "Appends values to JSON arrays.")
         .syntax("key path value [value ...]"),
     read("json.arrindex", -4, json::arrindex)
+        .deferrable()
         .about("1.0.0", "O(N) for N elements.", "Returns the first index of a value in JSON arrays.")
         .syntax("key path value [start [stop]]"),
     write("json.arrinsert", -5, json::arrinsert)
         .about("1.0.0", PER_BYTE, "Inserts values into JSON arrays.")
         .syntax("key path index value [value ...]"),
     read("json.arrlen", -2, json::arrlen)
+        .deferrable()
         .about("1.0.0", PER_VALUE, "Returns the lengths of JSON arrays.")
         .syntax("key [path]"),
     update("json.arrpop", -2, json::arrpop)
@@ -62,7 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .subcommands(DEBUG),
     delete("json.del", json::del).about("1.0.0", PER_VALUE, "Deletes JSON values."),
     delete("json.forget", json::del).about("1.0.0", PER_VALUE, "Deletes JSON values, like JSON.DEL."),
-    read("json.get", -2, json::get).about("1.0.0", PER_BYTE, "Returns JSON values as text.").syntax(
+    read("json.get", -2, json::get).deferrable().about("1.0.0", PER_BYTE, "Returns JSON values as text.").syntax(
         "key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT <STRING | EXPAND1 | EXPAND>] [path [path ...]]",
     ),
     write("json.merge", -4, json::merge)
@@ -86,12 +88,15 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("1.0.0", PER_VALUE, "Raises JSON numbers to a power.")
         .syntax("key path value"),
     read("json.objkeys", -2, json::objkeys)
+        .deferrable()
         .about("1.0.0", "O(N) for N members.", "Returns the names in JSON objects.")
         .syntax("key [path]"),
     read("json.objlen", -2, json::objlen)
+        .deferrable()
         .about("1.0.0", PER_VALUE, "Returns the numbers of members in JSON objects.")
         .syntax("key [path]"),
     read("json.resp", -2, json::resp)
+        .deferrable()
         .about("1.0.0", PER_BYTE, "Returns JSON values as nested replies.")
         .syntax("key [path]"),
     write("json.set", -4, json::set)
@@ -101,10 +106,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("1.0.0", PER_BYTE, "Appends to JSON strings.")
         .syntax("key [path] value"),
     read("json.strlen", -2, json::strlen)
+        .deferrable()
         .about("1.0.0", PER_VALUE, "Returns the lengths of JSON strings in bytes.")
         .syntax("key [path]"),
     update("json.toggle", 3, json::toggle).about("2.0.0", PER_VALUE, "Negates JSON booleans.").syntax("key path"),
     read("json.type", -2, json::value_type)
+        .deferrable()
         .about("1.0.0", PER_VALUE, "Returns the types of JSON values.")
         .syntax("key [path]"),
 ];

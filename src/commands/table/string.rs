@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("digest", 2, string::digest)
         .about("8.4.0", COMPLEXITY_BY_LENGTH, "Computes the 64-bit XXH3 of a string, in hexadecimal.")
         .syntax("key")
-        .flags(READ_FAST)
+        .flags(READ_FAST).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("get", 2, string::get)
         .about("1.0.0", COMPLEXITY_O1, "Returns the string at a key.")
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("getrange", 4, string::getrange)
         .about("2.4.0", COMPLEXITY_BY_RETURNED_LENGTH, "Returns the part of a string between two offsets.")
         .syntax("key start end")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)]),
     command("getset", 3, string::getset)
         .about("1.0.0", COMPLEXITY_O1, "Sets a key to a string and returns its previous value.")
@@ -166,7 +166,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("substr", 4, string::substr)
         .about("1.0.0", COMPLEXITY_BY_RETURNED_LENGTH, "Returns the part of a string between two offsets.")
         .syntax("key start end")
-        .flags(READ)
+        .flags(READ).deferrable()
         .keys(&[first(RO_ACCESS)])
         .deprecated("2.0.0", "`GETRANGE`"),
 ];

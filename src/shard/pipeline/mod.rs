@@ -91,6 +91,7 @@ pub(in crate::shard) struct Dispatch {
     /// How each command can be split among shards, indexed by id.
     splits: Vec<Option<Split>>,
     costs: Vec<Cost>,
+    deferrable: Vec<bool>,
     pub multi_id: CommandId,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
@@ -109,6 +110,7 @@ impl Dispatch {
             routes: Route::table(commands),
             splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
             costs: (0..commands.count()).map(|id| commands.get(CommandId(id as u16)).cost()).collect(),
+            deferrable: (0..commands.count()).map(|id| commands.get(CommandId(id as u16)).is_deferrable).collect(),
             multi_id: commands.find(b"multi").unwrap_or(CommandId(0)),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
@@ -142,6 +144,11 @@ impl Dispatch {
     #[inline]
     pub(super) fn cost(&self, id: CommandId) -> Cost {
         self.costs[id.index()]
+    }
+
+    #[inline]
+    pub(super) fn is_deferrable(&self, id: CommandId) -> bool {
+        self.deferrable[id.index()]
     }
 }
 
