@@ -64,9 +64,9 @@ impl Command {
         self
     }
 
-    /// Lets a read of one key return [`Error::Deferred`](super::Error::Deferred) instead of waiting for the SSD tier. The
-    /// handler then runs again on the fetched value alone, without the key's expiry or the shard's random numbers. Its
-    /// reply is built in one piece.
+    /// Lets a read of one key return [`Error::Deferred`](super::Error::Deferred) instead of waiting for the SSD tier.
+    /// The handler then runs again on the fetched value alone, without the key's expiry or the shard's random numbers.
+    /// Its reply is built in one piece.
     pub const fn deferrable(mut self) -> Command {
         self.is_deferrable = true;
         self

@@ -9,8 +9,8 @@ use crate::tier::Stub;
 use crate::types::value::{Held, Kind, NewCollection, ValueError, ValueRef};
 
 impl KeyView<'_> {
-    /// Chooses whether a read of a cold value waits for the disk, or returns [`ValueError::Deferred`] and leaves its stub
-    /// for the caller.
+    /// Chooses whether a read of a cold value waits for the disk, or returns [`ValueError::Deferred`] and leaves its
+    /// stub for the caller.
     #[inline]
     pub(crate) fn defer_cold_reads(&mut self, defers: bool) {
         self.defers_cold_reads = defers;

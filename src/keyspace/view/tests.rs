@@ -2,7 +2,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-use super::super::{DetachedValue, Policy, PolicyKind, SHARED_BYTES, StrRef, Value};
+use super::super::{DetachedValue, Policy, PolicyKind, SHARED_BYTES, StrRef, Value, ValueRef};
 use super::*;
 use crate::slots::SLOTS;
 
@@ -188,7 +188,7 @@ proptest! {
             space.tables[db].check(&space.hasher);
             let mut found = HashMap::new();
             let end = space.for_each_from(db, 0, usize::MAX, now_ms, |key, value, at_ms| {
-                let Some(crate::keyspace::ValueRef::Str(value)) = value.warm() else { unreachable!("only strings are here") };
+                let Some(ValueRef::Str(value)) = value.warm() else { unreachable!("only strings are here") };
                 found.insert(key.to_vec(), (text(value), at_ms));
             });
             prop_assert_eq!(end, super::super::Next::End);
