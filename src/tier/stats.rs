@@ -20,6 +20,7 @@ pub(super) struct Stats {
     reads: AtomicU64,
     read_bytes: AtomicU64,
     read_us: AtomicU64,
+    last_read_us: AtomicU64,
     read_errors: AtomicU64,
     pub blocking_reads: AtomicU64,
     pub unreadable: AtomicU64,
@@ -31,7 +32,9 @@ impl Stats {
     pub(super) fn count_read(&self, bytes: usize, began_us: u64, is_sound: bool) {
         self.reads.fetch_add(1, Relaxed);
         self.read_bytes.fetch_add(bytes as u64, Relaxed);
-        self.read_us.fetch_add(clock::steady_us().saturating_sub(began_us), Relaxed);
+        let duration_us = clock::steady_us().saturating_sub(began_us);
+        self.read_us.fetch_add(duration_us, Relaxed);
+        self.last_read_us.store(duration_us, Relaxed);
         self.read_errors.fetch_add((!is_sound).into(), Relaxed);
     }
 }
@@ -61,6 +64,11 @@ impl Tier {
 
     pub(crate) fn value_bytes(&self) -> usize {
         self.stats.value_bytes.load(Relaxed) as usize
+    }
+
+    /// Returns about the time that a read would take now.
+    pub(crate) fn read_time_us(&self, now_ms: u64) -> u64 {
+        self.stats.last_read_us.load(Relaxed).max(self.queue.waited_ms(now_ms).unwrap_or(0) * 1000)
     }
 
     /// Returns how often a value has been unreadable.

@@ -38,8 +38,9 @@ use crate::tier;
 const MAX_FETCHED_KEYS: usize = 16 << 10;
 /// The commands of a pipeline that share a fetch.
 const MAX_FETCHED_COMMANDS: u8 = 64;
-/// How often a shard asks after a cold value was needed. That costs about as much as one blocking read on a slow disk.
-const ASKS_PER_NEED: u32 = 1000;
+/// After a cold value was needed, a shard asks until that has cost about as much as one blocking read.
+const ASK_US: u64 = 10;
+const MAX_ASKS_PER_NEED: u64 = 1000;
 /// A request with this many remote keys always asks, because it could stop a shard for as many reads.
 const MANY_KEYS: usize = 16;
 /// Covers all requests of a quiet shard, and costs a busy one nothing noticeable.
@@ -50,24 +51,22 @@ const PROBES_PER_SECOND: u32 = 100;
 pub(in crate::shard) struct Probes {
     second: u64,
     count: u32,
-    /// The node's last need of a cold value, and the requests that may still ask because of it.
+    /// The node's last need of a cold value, and the requests that have asked since.
     need_ms: u64,
-    asks_left: u32,
+    asks: u64,
 }
 
 impl Probes {
     /// Returns whether a request with this many keys on other shards asks their owners.
     fn should_ask(&mut self, env: &Env, remote_keys: usize) -> bool {
-        if remote_keys == 0 || tier::value_bytes() == 0 {
-            return false;
-        }
+        let Some(tier) = tier::get().filter(|tier| remote_keys > 0 && tier.value_bytes() > 0) else { return false };
         let now_ms = env.now.steady_ms;
         let need_ms = env.shared.memory.cold_need_ms.load(Relaxed);
         if std::mem::replace(&mut self.need_ms, need_ms) != need_ms {
-            self.asks_left = ASKS_PER_NEED;
+            self.asks = 0;
         }
-        if remote_keys >= MANY_KEYS || self.asks_left > 0 {
-            self.asks_left = self.asks_left.saturating_sub(1);
+        if remote_keys >= MANY_KEYS || self.asks < MAX_ASKS_PER_NEED.min(tier.read_time_us(now_ms) / ASK_US) {
+            self.asks += 1;
             return true;
         }
         if self.second != now_ms / 1000 {
