@@ -153,8 +153,7 @@ impl Data {
         out: Writer<'_>,
         now: Now,
     ) -> (Outcome, bool) {
-        let defers_cold_reads =
-            self.tier.is_some() && self.prepare_tier(dispatch.cost(call.id)) && dispatch.is_deferrable(call.id);
+        let defers_cold_reads = self.tier.is_some() && self.prepare_tier() && dispatch.is_deferrable(call.id);
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {

@@ -18,7 +18,7 @@ use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
 use crate::base::{clock, memory};
-use crate::commands::{Cost, Ctx, Error};
+use crate::commands::{Ctx, Error};
 use crate::config::Config;
 use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
 use crate::resp::{Args, Out, Overflow, Render, Writer};
@@ -172,7 +172,11 @@ impl Data {
         let Some(tier) = tier::get() else { return };
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
-        let reader = Reader::new(move || raised.iter().for_each(|signal| signal.raise()));
+        let reader = Reader::new(move || {
+            if let Some(signal) = &raised {
+                signal.raise();
+            }
+        });
         self.tier =
             Some(Box::new(TierDriver { tier, reader, signal, is_spiller: false, awaiting_credit: VecDeque::new() }));
         self.keyspace.tiering.is_on = true;
@@ -277,13 +281,13 @@ impl Data {
     }
 
     /// Spills before a command if short edits have loaded many values, as a block or script cannot wait for a tick.
-    /// Returns whether the command's read of a cold value may be deferred.
+    /// Returns whether a read of a cold value may be deferred.
     #[inline(never)]
-    pub(super) fn prepare_tier(&mut self, cost: Cost) -> bool {
+    pub(super) fn prepare_tier(&mut self) -> bool {
         if self.keyspace.tiering.warmed_bytes > MAX_WARMED_BYTES {
             self.spill_at_once();
         }
-        cost.reads_one_value() && !self.in_script
+        !self.in_script
     }
 
     /// Spills as much of what the edits have loaded as the disk takes now. The shard waits for the disk only if the
