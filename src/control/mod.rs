@@ -231,7 +231,7 @@ impl ControlExecutor {
         let counters = self.raw_status().counters;
         self.stats.sample(clock::steady_us(), &counters);
         let now_ms = self.primary.now_ms();
-        let data_bytes = memory::data_bytes() + crate::tier::value_bytes();
+        let data_bytes = memory::data_bytes() + crate::tier::plain_bytes();
         self.primary.machine.review_reservations(data_bytes, Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);
         self.primary.tune_online_links(io);

@@ -118,9 +118,9 @@ pub(crate) fn is_memory_nearly_full() -> bool {
     memory::data_bytes() > Margin::now().safe_data_bytes()
 }
 
-/// Returns the size of the cold values.
-pub(crate) fn value_bytes() -> usize {
-    get().map_or(0, Tier::value_bytes)
+/// Returns about the size of the cold values without compression.
+pub(crate) fn plain_bytes() -> usize {
+    get().map_or(0, |tier| tier.stats.plain_bytes.load(Relaxed) as usize)
 }
 
 /// Returns whether the node has keys whose values are unreadable.

@@ -14,6 +14,7 @@ const STUB_BYTES: u64 = 40;
 pub(super) struct Stats {
     values: AtomicU64,
     value_bytes: AtomicU64,
+    pub plain_bytes: AtomicU64,
     key_bytes: AtomicU64,
     hits: AtomicU64,
     spilled_bytes: AtomicU64,
@@ -41,7 +42,8 @@ impl Stats {
 
 impl Stub {
     /// Records that an entry takes this stub (1) or gives it up (-1).
-    pub(crate) fn count_entry(&self, sign: i64, key: &[u8]) {
+    pub(crate) fn count_entry(&self, sign: i64, key: &[u8], plain_len: usize) {
+        opened().stats.plain_bytes.fetch_add((sign * plain_len as i64) as u64, Relaxed);
         opened().stats.key_bytes.fetch_add((sign * key.len() as i64) as u64, Relaxed);
         opened().stats.values.fetch_add(sign as u64, Relaxed);
         opened().stats.value_bytes.fetch_add((sign * self.len() as i64) as u64, Relaxed);

@@ -170,6 +170,14 @@ impl Compressor {
         }
     }
 
+    /// Compresses a string that is about to be spilled. Its size in the file must not depend on timing, or a replica or
+    /// a restart would need more room than the primary.
+    pub(super) fn on_spill(&mut self, entry: &mut Entry) {
+        if self.is_on {
+            compress(entry, &mut self.stored);
+        }
+    }
+
     /// Prepares a string for a modification in place that extends it to `min_length`.
     pub(super) fn on_modify(&mut self, entry: &mut Entry, min_length: usize) {
         let was_compressed = entry.is_compressed();

@@ -6,7 +6,7 @@
 
 use super::encoding::{Encoding, StoredValue};
 use super::{Entry, MODIFIED_IN_PLACE_BIT};
-use crate::keyspace::{Kind, NewStr};
+use crate::keyspace::{Compressor, Kind, NewStr};
 use crate::tier::{self, Packer, Stub};
 
 /// Header flag of a value in memory that was used since [`Entry::forget_reads`].
@@ -47,7 +47,8 @@ impl Entry {
     }
 
     /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns its length there, or `None` without room.
-    pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer) -> Option<usize> {
+    pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer, compressor: &mut Compressor) -> Option<usize> {
+        compressor.on_spill(self);
         let stub = self.value().warm()?.pack(packer)?;
         let len = stub.len();
         self.make_cold(stub);
@@ -91,7 +92,7 @@ impl Entry {
         entry.set_header_word(
             entry.header_word() & !Encoding::MASK | (Encoding::cold(stub.kind()) as u32) << Encoding::SHIFT,
         );
-        stub.count_entry(1, self.key());
+        stub.count_entry(1, self.key(), stub.max_plain_len());
         // SAFETY: the value starts with room for a stub, which needs no alignment.
         unsafe { entry.block().add(entry.shape().value_at).cast::<Stub>().write(stub) };
         entry
@@ -103,7 +104,7 @@ impl Entry {
     pub(super) unsafe fn drop_stub(&mut self) {
         // SAFETY: the caller guarantees that a stub is here, and is not used again.
         let stub = unsafe { self.block().add(self.shape().value_at).cast::<Stub>().read() };
-        stub.count_entry(-1, self.key());
+        stub.count_entry(-1, self.key(), stub.max_plain_len());
     }
 
     /// Counts a use of an entry that is not lent. Returns true for every fourth one of a cold entry.

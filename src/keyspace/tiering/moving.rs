@@ -72,7 +72,7 @@ impl Mover {
 
     fn add(&mut self, stub: &Stub, wanted: Move) {
         self.pending_moves += usize::from(!wanted.is_promotion);
-        self.batch_bytes += stub.max_plain_len();
+        self.batch_bytes += stub.len();
         self.batch.push((wanted, stub.clone()));
     }
 
@@ -86,7 +86,7 @@ impl Mover {
         let rest_bytes = self.batch_bytes.saturating_sub(threshold!(MAX_MOVED_BYTES));
         let mut count = 0;
         while self.batch_bytes > rest_bytes {
-            self.batch_bytes -= self.batch[count].1.max_plain_len();
+            self.batch_bytes -= self.batch[count].1.len();
             count += 1;
         }
         Some(self.batch.drain(..count).unzip())

@@ -106,7 +106,7 @@ impl Keyspace {
                     spared_bytes += len;
                 } else if freed_bytes < MAX_BYTES_PER_STEP
                     && tier.extents.has_room()
-                    && let Some(cold_len) = entry.spill(packer)
+                    && let Some(cold_len) = entry.spill(packer, &mut self.compressor)
                 {
                     rare_path!("a value is spilled");
                     bytes += cold_len;

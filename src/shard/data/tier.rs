@@ -172,7 +172,7 @@ impl Data {
         let Some(tier) = tier::get() else { return };
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
-        let reader = Reader::new(move || {
+        let reader = Reader::new(Stub::max_plain_len, move || {
             if let Some(signal) = &raised {
                 signal.raise();
             }

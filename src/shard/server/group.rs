@@ -90,7 +90,7 @@ pub(super) async fn group(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
 async fn verify(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (args, client_id) = (call.args(), call.client_id);
     let timeout_ms = match args.len() {
-        2 => VERIFY_TIMEOUT_MS + crate::tier::value_bytes() as u64 / VERIFIED_COLD_BYTES_PER_MS,
+        2 => VERIFY_TIMEOUT_MS + crate::tier::plain_bytes() as u64 / VERIFIED_COLD_BYTES_PER_MS,
         4 if args.is(2, "timeout") => u64::try_from(int(args.get(3))?).unwrap_or(0),
         _ => return Err(Error::Syntax),
     };
