@@ -120,7 +120,9 @@ impl ColdOutput {
         // Replies may be far longer than their values. The rest is then fetched again.
         let max_bytes = self.piece.len() + MAX_PIECE_GROWTH * threshold!(COLD_PIECE_BYTES);
         let reuses = values.iter().last().into_iter().cycle().take(MAX_REUSES);
-        for (stub, value) in values.iter().chain(reuses) {
+        // A reuse has no credit of its own.
+        let reuses = reuses.map(|found| (found, threshold!(COLD_PIECE_BYTES)));
+        for ((stub, value), max_bytes) in values.iter().map(|found| (found, max_bytes)).chain(reuses) {
             let start = self.piece.buf.len();
             match self.rest.attached.get(self.from.attached) {
                 Some((_, Attachment::Cold(cold))) if cold.stub == *stub && self.piece.len() < max_bytes => {

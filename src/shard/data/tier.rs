@@ -361,6 +361,9 @@ impl Shard {
     }
 
     fn deliver_fetches(&mut self) {
+        if let Some(driver) = &mut self.data.tier {
+            driver.awaiting_credit.retain(|(recipient, _)| self.clients.get(recipient.socket).is_some());
+        }
         while let Some((purpose, values)) = self.data.tier.as_mut().and_then(|driver| driver.reader.next_done()) {
             if !matches!(purpose, Purpose::Moves(_)) {
                 values.report_damage();

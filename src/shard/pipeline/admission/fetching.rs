@@ -38,7 +38,7 @@ use crate::tier;
 const MAX_FETCHED_KEYS: usize = 16 << 10;
 /// The commands of a pipeline that share a fetch.
 const MAX_FETCHED_COMMANDS: u8 = 64;
-/// After a cold value was needed, a shard asks until that has cost about as much as one blocking read.
+/// After a cold value was needed, a shard asks until that has cost about as much as the request's blocking reads.
 const ASK_US: u64 = 10;
 const MAX_ASKS_PER_NEED: u64 = 1000;
 /// A request with this many remote keys always asks, because it could stop a shard for as many reads.
@@ -65,7 +65,10 @@ impl Probes {
         if std::mem::replace(&mut self.need_ms, need_ms) != need_ms {
             self.asks = 0;
         }
-        if remote_keys >= MANY_KEYS || self.asks < MAX_ASKS_PER_NEED.min(tier.read_time_us(now_ms) / ASK_US) {
+        if remote_keys >= MANY_KEYS {
+            return true;
+        }
+        if self.asks < MAX_ASKS_PER_NEED.min(remote_keys as u64 * tier.read_time_us(now_ms) / ASK_US) {
             self.asks += 1;
             return true;
         }
