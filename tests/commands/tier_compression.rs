@@ -90,12 +90,13 @@ fn cold_compressed_strings_are_counted_and_saved_in_their_plain_form() {
     }
     node.stop();
     node.restart();
+    wait_until("the file is loaded", || info_number(&mut node.conn(), "loading") == 0);
     assert_eq!(node.conn().ok("DEBUG DIGEST"), expected.ok("DEBUG DIGEST"));
 }
 
 #[test]
 fn edited_strings_are_compressed_before_they_are_spilled() {
-    let node = start(1, &[("value-compression", "lz4"), ("maxmemory", "8mb")]);
+    let node = start(1, &[("value-compression", "lz4")]);
     let mut conn = node.conn();
     for key in 0..400 {
         conn.ok(&format!("SETRANGE {key} 100000 x"));

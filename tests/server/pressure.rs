@@ -124,6 +124,7 @@ fn a_long_mget_waits_for_credit_only_if_the_node_has_stored_long_strings() {
     for (container, write) in Container::of_each_version(128 * MIB).iter().zip(writes) {
         let server = Launch::basalt().through(&[&container.wrapper()[..], &["env", "BASALT_SWARM="]].concat()).start();
         let mut conn = server.conn();
+        conn.ok("CONFIG SET maxmemory 64mb");
         fill(&mut conn, 1);
         for (write, waits) in [("SET short value", false), (write.as_str(), true)] {
             conn.ok(write);
