@@ -52,7 +52,7 @@ use scenes::Scene;
 
 /// The seeds of the default run.
 const MIXED_SEEDS: &[u64] = &[2, 3, 13, 15, 19, 26, 39];
-const LOOK_ASIDE_SEEDS: &[u64] = &[192, 112, 24];
+const LOOK_ASIDE_SEEDS: &[u64] = &[192, 112, 24, 2];
 /// Among new seeds, one in this many runs a look-aside cache, and another plays a scene.
 const SEEDS_PER_CYCLE: u64 = 8;
 /// A run of this length must reach every rare path.
