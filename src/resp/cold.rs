@@ -139,10 +139,9 @@ impl ColdOutput {
         self.piece.count();
     }
 
-    /// Returns all unsent output. Sending it blocks for each cold reply.
-    pub(crate) fn into_unsent(mut self) -> Out {
-        self.piece.append_range(&self.rest, self.from..self.rest.end());
-        self.piece
+    /// Forgets a running fetch, whose values will not arrive.
+    pub(crate) fn without_fetch(self) -> ColdOutput {
+        ColdOutput { is_fetching: false, ..self }
     }
 
     /// Moves the output from attachment `index` up to the next cold reply into the piece.

@@ -185,4 +185,4 @@ impl Tier {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

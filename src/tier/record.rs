@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use smallvec::SmallVec;
 
 use super::extents::Extent;
-use super::{Stub, opened};
+use super::{PendingRead, Stub, opened};
 use crate::base::checksum::StreamDigest;
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
@@ -64,6 +64,7 @@ impl Record {
         let tier = opened();
         tier.stats.blocking_reads.fetch_add(1, Relaxed);
         [false, true].into_iter().any(|is_retry| {
+            let _pending = PendingRead::begin();
             let began_us = clock::steady_us();
             std::thread::sleep(tier.faults.delay());
             let bytes = tier.bytes_of_read(tier.file.read(&self.range()), is_retry);

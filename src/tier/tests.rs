@@ -70,6 +70,15 @@ impl Disk {
     }
 }
 
+/// Gives this thread a tier, and returns a read that has not been started.
+pub(crate) fn short_read() -> (&'static Tier, Read) {
+    let mut disk = Disk::new();
+    let mut reader = Reader::new(Stub::len, || ());
+    reader.fetch((), disk.store(&[b"value"]));
+    let read = reader.take_short_reads().next().unwrap();
+    (disk.tier, read)
+}
+
 #[test]
 fn values_of_any_size_survive_turnovers_and_return_their_extents() {
     let mut disk = Disk::new();

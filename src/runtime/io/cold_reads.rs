@@ -75,3 +75,24 @@ impl Drop for ColdReads {
         self.running.drain().for_each(|running| std::mem::forget(running.blocks));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_counts_as_a_wait_once_it_is_overdue_and_the_threads_repeat_a_failed_one() {
+        for (result, is_repeated) in [(512, false), (3, true), (-libc::EAGAIN, true)] {
+            let (tier, read) = crate::tier::tests::short_read();
+            let is_waiting = || tier.queue.waited_ms(0).is_some();
+            let mut reads = ColdReads::default();
+            let (_, token) = reads.begin(tier, read);
+            reads.check_progress(clock::steady_ms());
+            assert!(!is_waiting());
+            reads.check_progress(clock::steady_ms() + 2 * OVERDUE_MS);
+            assert!(is_waiting());
+            reads.finish(token, result);
+            assert_eq!((is_waiting(), tier.queue.jobs.len()), (is_repeated, is_repeated.into()));
+        }
+    }
+}

@@ -6,15 +6,18 @@
 
 use std::net::Shutdown;
 use std::os::fd::RawFd;
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
+use crate::base::transit::Headroom;
 use crate::net;
-use crate::resp::Out;
-use crate::runtime::SocketId;
+use crate::resp::{ColdOutput, Out};
+use crate::runtime::{Core, SocketId};
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
+use crate::shard::data::tier::{TIER_POLL, credit_bytes, fetch};
 use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -22,6 +25,14 @@ struct Lingering {
     socket: SocketId,
     /// The output that follows the send in flight. `None` once the end of the stream has been sent.
     unsent: Option<Out>,
+    /// Alive while [`send_cold_output`] runs for this socket.
+    cold_sender: Weak<()>,
+}
+
+/// A client's last output, in the order of its fields.
+struct LastOutput {
+    cold: Vec<ColdOutput>,
+    warm: Out,
 }
 
 impl Shard {
@@ -31,9 +42,18 @@ impl Shard {
         let mut lingering = Vec::new();
         for socket in sockets {
             match take_output_to_linger_for(&self.env, &mut self.data, &mut self.clients, socket) {
-                Some(out) => {
+                Some(LastOutput { cold, warm }) => {
                     self.remove_connection(io, socket);
-                    lingering.push(Lingering { socket, unsent: Some(out) });
+                    let sender = Rc::new(());
+                    lingering.push(Lingering { socket, unsent: Some(warm), cold_sender: Rc::downgrade(&sender) });
+                    if !cold.is_empty()
+                        && let Some((core, tasks)) = self.env.executor()
+                    {
+                        tasks.spawn(async move {
+                            send_cold_output(&core, socket, cold).await;
+                            drop(sender);
+                        });
+                    }
                 }
                 None => self.close(io, socket),
             }
@@ -54,33 +74,65 @@ impl Shard {
 
 /// Takes a client's last output, which may be empty. Returns `None` if closing at once loses no reply that may be
 /// sent.
-fn take_output_to_linger_for(env: &Env, data: &mut Data, clients: &mut ClientTable, socket: SocketId) -> Option<Out> {
+fn take_output_to_linger_for(
+    env: &Env,
+    data: &mut Data,
+    clients: &mut ClientTable,
+    socket: SocketId,
+) -> Option<LastOutput> {
     clients.with_client(socket, |clients, client| {
         if client.session.modes.in_block || client.disconnected || client.output.overflow.is_some() {
             return None;
         }
-        let mut out = data.reply_gate_mut().take_last_output(env, clients, client);
-        if let Some(cold) = client.output.cold.take() {
-            let later = std::mem::replace(&mut out, cold.into_unsent());
-            out.append(&later);
+        let mut warm = data.reply_gate_mut().take_last_output(env, clients, client);
+        let mut cold = Vec::from_iter(client.output.cold.take().map(|cold| cold.without_fetch()));
+        if warm.has_cold_replies() {
+            cold.push(ColdOutput::new(std::mem::take(&mut warm)));
         }
         let has_just_sent = client.traffic.sent_bytes > 0
             && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
-        (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)
+        let has_output = !cold.is_empty() || !warm.is_empty() || client.output.sending_bytes > 0;
+        (has_output || has_just_sent).then_some(LastOutput { cold, warm })
     })?
+}
+
+/// Sends output whose values are in the SSD tier, until the socket is closed. The shard must not wait for the disk,
+/// whose stall may be the reason for the close.
+async fn send_cold_output(core: &Core<Shard>, socket: SocketId, outputs: Vec<ColdOutput>) -> Option<()> {
+    for mut cold in outputs {
+        while cold.len() > 0 {
+            let stubs = cold.next_fetch();
+            let bytes = stubs.as_deref().map_or(0, credit_bytes);
+            let _credit = loop {
+                let is_sending = core.with(|_, io| io.borrow_fd(socket).is_some().then(|| io.is_sending(socket)))?;
+                match Headroom::now().reserve(bytes).filter(|_| !is_sending) {
+                    Some(credit) => break credit,
+                    None => core.tasks.sleep(TIER_POLL).await,
+                }
+            };
+            if let Some(stubs) = stubs {
+                cold.fill(&fetch(core, stubs).await.unwrap_or_default(), |_| ());
+            }
+            core.with(|_, io| match cold.take_piece() {
+                Some(piece) => io.send(socket, piece),
+                None => io.close(socket),
+            });
+        }
+    }
+    Some(())
 }
 
 /// Continues sending on each socket, and closes those that are finished.
 fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
     let fds: Vec<RawFd> = lingering.iter().map(|lingering| io.fd(lingering.socket).unwrap_or(-1)).collect();
     let mut hang_ups = net::detect_hang_ups(&fds).into_iter();
-    lingering.retain_mut(|Lingering { socket, unsent }| {
+    lingering.retain_mut(|Lingering { socket, unsent, cold_sender }| {
         let has_input_ended = hang_ups.next() == Some(true) && io.unread_bytes(*socket) == 0;
         if !has_input_ended {
             // The shard ignores input from a socket without a client.
             io.start_receiving(*socket);
         }
-        if io.is_sending(*socket) {
+        if io.is_sending(*socket) || cold_sender.strong_count() > 0 {
             return true;
         }
         match unsent.take() {

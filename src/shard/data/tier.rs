@@ -125,7 +125,7 @@ impl TierDriver {
     fn grant_credit(&mut self, env: &Env) {
         while let Some((recipient, stubs)) = self.awaiting_credit.pop_front() {
             let headroom = Headroom::now();
-            let credit = headroom.reserve(2 * total_bytes(&stubs));
+            let credit = headroom.reserve(credit_bytes(&stubs));
             if credit.is_none() && !env.shared.memory.cold_overdraft.try_take(headroom, env.now.steady_ms) {
                 return self.awaiting_credit.push_front((recipient, stubs));
             }
@@ -161,6 +161,11 @@ impl TierDriver {
             self.reader.fetch(Purpose::Moves(moves), stubs);
         }
     }
+}
+
+/// Returns the room for fetched values and the replies that copy them.
+pub(in crate::shard) fn credit_bytes(stubs: &[Stub]) -> usize {
+    2 * total_bytes(stubs)
 }
 
 fn total_bytes(stubs: &[Stub]) -> usize {

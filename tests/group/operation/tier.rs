@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use super::start;
 use super::verify::assert_equal;
-use crate::common::wait_until;
+use crate::common::{info_number, wait_until};
 use crate::support::{Group, Member};
 
 fn start_filled() -> (Group, String) {
@@ -82,5 +82,29 @@ fn a_primary_whose_tier_fails_or_hangs_hands_over() {
         assert_eq!(successor.conn().ok("INCR counter").int(), count + 1);
         assert_eq!(successor.conn().ok("GET key:0").bytes().len(), 4000);
         group[failing].conn().ok("DEBUG TIER-FAULTS 0 0 0");
+    }
+}
+
+#[test]
+fn a_hand_over_delivers_cold_replies_from_a_slow_disk_and_does_not_wait_for_a_hung_one() {
+    let (group, _) = start_filled();
+    for (delay_us, is_delivered) in [(200_000, true), (100_000_000, false)] {
+        let old = group.settle();
+        let (mut conn, mut reader) = (group[old].conn(), group[old].conn());
+        let blocking_reads = info_number(&mut conn, "tier_blocking_reads");
+        let hits = info_number(&mut conn, "tier_hits");
+        conn.ok(&format!("DEBUG TIER-FAULTS {delay_us} 0 0"));
+        reader.send_raw(b"MGET key:0 key:1 key:2 key:3\r\nPING\r\n").unwrap();
+        wait_until("the read has run", || info_number(&mut conn, "tier_hits") > hits);
+        conn.ok("FAILOVER");
+        group.primary_among(&group.others(old));
+        let reply = reader.read();
+        assert_eq!(reply.is_ok(), is_delivered);
+        if let Ok(values) = reply {
+            assert!(values.items().iter().all(|value| value.bytes().len() == 4000));
+            assert_eq!(reader.read().unwrap().text(), "PONG");
+        }
+        assert_eq!(info_number(&mut group[old].conn(), "tier_blocking_reads"), blocking_reads);
+        group[old].conn().ok("DEBUG TIER-FAULTS 0 0 0");
     }
 }
