@@ -43,7 +43,11 @@ from harness.tables import Row, format_table
 from harness.tier.common import FULL_SIZE, Size, collect
 from harness.tier.costs import COSTS_SIZE, costs
 from harness.tier.data import data
-from harness.tier.reads import reads, require_memcached
+from harness.tier.disturbed import disturbed
+from harness.tier.edits import edits
+from harness.tier.full import full
+from harness.tier.look_aside import SMALL_SIZE
+from harness.tier.reads import EXTSTORE_THREADS, reads, require_memcached
 from harness.turns import Bench, Options, Turn
 
 import cluster
@@ -103,8 +107,9 @@ class Run:
         arguments = cache.parse_arguments([self.build.path, *command.split()])
         return list(arguments.scenario(program or self.build, arguments))
 
-    def tier_size(self, full: Size) -> Size:
-        return Size(self.amount("MB", full.megabytes, 300), self.amount("MiB of maxmemory", full.maxmemory_mib, 64))
+    def tier_size(self, size: Size) -> Size:
+        megabytes = self.amount("MB", size.megabytes, min(size.megabytes, 300))
+        return Size(megabytes, self.amount("MiB of maxmemory", size.maxmemory_mib, 64), size.headroom_mib)
 
     def whole_seconds(self, default: int) -> int:
         seconds: int = math.ceil(self.arguments.seconds or (1 if self.arguments.quick else default))
@@ -326,7 +331,7 @@ def container(run: Run) -> list[Row]:
 
 
 def tier_data(run: Run) -> list[Row]:
-    """moving ten times the data that fits in memory; this and the next two need root"""
+    """moving ten times the data that fits in memory; the tier's sections need root"""
     return collect(data(run.build, run.tier_size(FULL_SIZE)))
 
 
@@ -339,6 +344,22 @@ def tier_reads(run: Run) -> list[Row]:
 def tier_costs(run: Run) -> list[Row]:
     """hot GETs beside a slow disk, and bytes written per byte spilled"""
     return collect(costs(run.build, run.tier_size(COSTS_SIZE), run.rounds(7), run.whole_seconds(1)))
+
+
+def tier_full(run: Run) -> list[Row]:
+    """a look-aside load of mixed sizes on a full tier"""
+    run.programs.append(require_memcached())
+    return collect(full(run.build, run.tier_size(SMALL_SIZE), EXTSTORE_THREADS))
+
+
+def tier_disturbed(run: Run) -> list[Row]:
+    """that load with a replica, saves, slow readers and a frozen disk"""
+    return collect(disturbed(run.build, run.tier_size(SMALL_SIZE)))
+
+
+def tier_edits(run: Run) -> list[Row]:
+    """hot GETs beside edits of cold keys on a slow disk"""
+    return collect(edits(run.build, run.tier_size(SMALL_SIZE), run.rounds(5), run.whole_seconds(1)))
 
 
 def module_commands(run: Run) -> list[Row]:
@@ -364,7 +385,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
         *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
         *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
-        *(tier_data, tier_reads, tier_costs),
+        *(tier_data, tier_reads, tier_costs, tier_full, tier_disturbed, tier_edits),
     )
 }
 

@@ -37,6 +37,7 @@ def loads(strings: range, hashes: range) -> dict[str, Batch | None]:
 
     return {
         "alone": None,
+        "beside warm edits": lambda: [encode("APPEND", f"warm:{n}", "x") for n in range(PIPELINE)],
         "beside scripts": lambda: [encode("EVAL", SCRIPT, 2, pick(strings), pick(hashes))],
         "beside MULTI blocks": lambda: [encode("MULTI"), append(), hset(), encode("EXEC")],
         "beside APPEND": lambda: [append()],

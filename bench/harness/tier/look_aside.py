@@ -22,8 +22,8 @@ HASH_ONE_IN, FIELDS = 5, 8
 TTLS = {0: 70, 3600: 28, 5: 2}
 TURNOVERS = 5
 # These end the load on a tier that stops spilling, or crawls.
-MAX_OFFERED_FILES = TURNOVERS + 2
-MAX_SECONDS_PER_TIER_MIB = 0.5
+MAX_OFFERED_FILES = 3 * TURNOVERS
+MAX_SECONDS_PER_TIER_MIB = 1
 
 
 def is_hash(number: int) -> bool:
@@ -124,6 +124,11 @@ class Load:
 
 class MemcachedLoad(Load):
     """Stores a hash as one string."""
+
+    def look_up(self, link: Connection, numbers: Sequence[int]) -> list[int]:
+        """Sends no pipeline, because memcached's replies get out of step when it lacks the memory for one."""
+        look_up = super().look_up
+        return [number for number in numbers if look_up(link, [number])]
 
     def request(self, number: int) -> bytes:
         return b"get %b\r\n" % key(number)
