@@ -286,6 +286,7 @@ impl Log {
     }
 
     /// Starts or resumes collecting the writes of a MULTI block or script. Further commands are appended to `block`.
+    #[inline]
     pub fn begin_block(&mut self, block: LogBlock) {
         self.block.insert(block).growth.resume();
     }

@@ -107,6 +107,7 @@ impl UndoLog {
         is_saved
     }
 
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.steps.clear();
         self.bytes.clear();

@@ -128,6 +128,7 @@ impl Context {
     }
 
     /// Sets the globals `KEYS` and `ARGV` to this run's tables.
+    #[inline]
     unsafe fn publish_arguments(&self, l: State) {
         // SAFETY: each iteration pushes a key and a value and stores them in the globals, which are a table.
         unsafe {

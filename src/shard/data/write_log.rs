@@ -44,6 +44,7 @@ impl Data {
     /// Directs further log entries into `block`, which collects the writes of a MULTI block or script. Pending removals
     /// of expired or evicted keys are logged first, outside it. `block` joins the log only when it ends, possibly ticks
     /// later, so a removal inside it could delete a newer value of the key on replicas.
+    #[inline]
     pub(crate) fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();

@@ -41,6 +41,7 @@ impl<'a> Rules<'a> {
 
     /// Checks that the node's state allows the script to start now. The error includes how the refusal is counted in
     /// the command statistics.
+    #[inline]
     pub(super) fn check_start(
         &self,
         cluster: &ClusterPart,
@@ -79,6 +80,7 @@ impl<'a> Rules<'a> {
 
     /// Checks that a script may call a command, in the same order as Redis. Once a script has written, the node's state
     /// no longer causes its commands to be refused.
+    #[inline]
     pub(super) fn check_call(
         &self,
         metrics: &mut Metrics,

@@ -28,6 +28,7 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
 
 impl KeyClaims<'_> {
     /// Reserves the keys that a script declares in KEYS, and its expected keys. Returns `false` if it must wait for them.
+    #[inline]
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         declared_keys(args, invocation.keys).all(|name| {
             let (db, hash) = (footprint.database, footprint.hash(self.data.keyspace().hasher(), name));
@@ -134,6 +135,7 @@ impl KeyClaims<'_> {
 
     /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
     /// key, if that was computed.
+    #[inline]
     pub(crate) fn claim_keys(
         &mut self,
         invocation: &Invocation,

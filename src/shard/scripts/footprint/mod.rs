@@ -238,6 +238,7 @@ impl Footprint {
 impl Scripts {
     /// Returns an empty `Footprint` (keys, locks and effects) for a new attempt to run a script. `transaction` holds
     /// the locks of `scope`.
+    #[inline]
     pub(super) fn new_footprint(
         &mut self,
         env: &Env,
@@ -266,6 +267,7 @@ impl Scripts {
     }
 
     /// Keeps a `Footprint`'s allocations for the next script, unless they have grown large.
+    #[inline]
     pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
