@@ -19,8 +19,8 @@ use crate::base::transit::{Transit, capacity_of};
 
 /// The values that a shard fetches at once. Further fetches wait in their order.
 pub const MAX_FETCHING_BYTES: usize = 4 << 20;
-/// The shard reads a fetch up to this size itself. A longer one would delay its other clients.
-pub const MAX_SHORT_FETCH_BYTES: usize = 128 << 10;
+/// The shard reads a fetch up to this size itself. For a longer one, the threads' CPU is worth their wake-ups.
+pub const MAX_SHORT_FETCH_BYTES: usize = 16 << 10;
 const MAX_RUN_BYTES: u64 = 256 << 10;
 /// A run includes a gap of up to this many times the next record's length.
 const MAX_GAP_FACTOR: usize = 3;
