@@ -120,7 +120,6 @@ impl Engine {
     }
 
     /// Incrementally frees stale programs, spare stacks and garbage. Call this about ten times per second.
-    #[inline]
     pub(crate) fn maintain(&mut self) {
         let Some(pool) = self.pool.clone() else { return };
         self.drop_removed_scripts(0);

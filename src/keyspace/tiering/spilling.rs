@@ -73,7 +73,7 @@ impl Spiller {
 }
 
 impl Keyspace {
-    /// Runs one step of spilling, over this keyspace and a dataset that is being loaded. Returns the bytes spilled.
+    /// Runs one step of spilling, over this keyspace and a dataset that is being loaded. Returns the bytes freed.
     pub(crate) fn spill_some(&mut self, tier: &Tier, incoming: Option<&mut Incoming>, now_ms: u64) -> usize {
         let Tiering { spiller, packer, pins, takes_collections, .. } = &mut self.tiering;
         pins.expire(now_ms);
@@ -86,6 +86,7 @@ impl Keyspace {
         let loading = incoming.map(Incoming::tables_mut).unwrap_or_default();
         let (max_visits, mut bytes) = (spiller.lap.visits + MAX_VISITS_PER_STEP, 0);
         let mut freed_bytes = 0;
+        let mut shrunk_bytes = 0;
         'step: while spiller.lap.visits < max_visits {
             let lap = &mut spiller.lap;
             let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
@@ -100,6 +101,7 @@ impl Keyspace {
             let mut spared_bytes = 0;
             for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
                 let Some(len) = entry.spillable_len(*takes_collections) else { continue };
+                let plain_len = entry.compressible().map_or(0, <[u8]>::len);
                 if undo_log::needs_in_memory(|| self.hasher.hash(entry.key())) {
                     continue;
                 } else if entry.was_read() && !spiller.takes_all || pins.contains(|| self.hasher.hash(entry.key())) {
@@ -110,6 +112,7 @@ impl Keyspace {
                 {
                     rare_path!("a value is spilled");
                     bytes += cold_len;
+                    shrunk_bytes += plain_len.saturating_sub(cold_len);
                     freed_bytes += len;
                     lap.spilled_bytes += len;
                 } else {
@@ -124,6 +127,6 @@ impl Keyspace {
         // A block or script may spill many tables before the background task frees any.
         lazy_free::keep_pace_with(freed_bytes);
         tier.count_spilled(bytes);
-        bytes
+        bytes + shrunk_bytes
     }
 }

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
-use crate::base::transit::Headroom;
 use crate::net;
 use crate::resp::{ColdOutput, Out};
 use crate::runtime::{Core, SocketId};
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
-use crate::shard::data::tier::{TIER_POLL, credit_bytes, fetch};
+use crate::shard::data::tier::{FetchCredit, TIER_POLL, fetch};
 use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -102,17 +101,18 @@ async fn send_cold_output(core: &Core<Shard>, socket: SocketId, outputs: Vec<Col
     for mut cold in outputs {
         while cold.len() > 0 {
             let stubs = cold.next_fetch();
-            let bytes = stubs.as_deref().map_or(0, credit_bytes);
-            let _credit = loop {
+            let wanted = stubs.as_deref().unwrap_or_default();
+            let credit = loop {
                 let is_sending = core.with(|_, io| io.borrow_fd(socket).is_some().then(|| io.is_sending(socket)))?;
-                match Headroom::now().reserve(bytes).filter(|_| !is_sending) {
-                    Some(credit) => break credit,
-                    None => core.tasks.sleep(TIER_POLL).await,
+                if !is_sending && let Some(credit) = core.with(|shard, _| FetchCredit::take(&shard.env, wanted)) {
+                    break credit;
                 }
+                core.tasks.sleep(TIER_POLL).await;
             };
             if let Some(stubs) = stubs {
                 cold.fill(&fetch(core, stubs).await.unwrap_or_default(), |_| ());
             }
+            core.with(|shard, _| credit.release(&shard.env));
             core.with(|_, io| match cold.take_piece() {
                 Some(piece) => io.send(socket, piece),
                 None => io.close(socket),

@@ -58,8 +58,7 @@ struct Recipient {
 }
 
 enum Purpose {
-    /// Without a reservation, the fetch holds the [`Overdraft`].
-    Reply(Recipient, Option<Reservation>),
+    Reply(Recipient, FetchCredit),
     Snapshot(ColdWindow),
     Moves(Vec<Move>),
     Task(Sender<Values>),
@@ -111,10 +110,36 @@ impl Overdraft {
     }
 }
 
+/// Room for fetched values and the replies that copy them. Without a reservation, it holds the [`Overdraft`].
+pub(in crate::shard) struct FetchCredit(Option<Reservation>);
+
+impl FetchCredit {
+    pub(in crate::shard) fn take(env: &Env, stubs: &[Stub]) -> Option<FetchCredit> {
+        if is_small(stubs) {
+            return Some(FetchCredit::empty());
+        }
+        let headroom = Headroom::now();
+        let reservation = headroom.reserve(2 * total_bytes(stubs));
+        let is_granted =
+            reservation.is_some() || env.shared.memory.cold_overdraft.try_take(headroom, env.now.steady_ms);
+        is_granted.then_some(FetchCredit(reservation))
+    }
+
+    fn empty() -> FetchCredit {
+        FetchCredit(Some(Reservation::default()))
+    }
+
+    pub(in crate::shard) fn release(self, env: &Env) {
+        if self.0.is_none() {
+            env.shared.memory.cold_overdraft.is_taken.store(false, SeqCst);
+        }
+    }
+}
+
 impl TierDriver {
     fn fetch_for_reply(&mut self, env: &Env, recipient: Recipient, stubs: Vec<Stub>) {
-        if total_bytes(&stubs) <= threshold!(MIN_CREDIT_BYTES) {
-            self.reader.fetch(Purpose::Reply(recipient, Some(Reservation::default())), stubs);
+        if is_small(&stubs) {
+            self.reader.fetch(Purpose::Reply(recipient, FetchCredit::empty()), stubs);
         } else {
             self.awaiting_credit.push_back((recipient, stubs));
             self.grant_credit(env);
@@ -124,11 +149,9 @@ impl TierDriver {
     /// Starts the fetches that have room for their values and their replies.
     fn grant_credit(&mut self, env: &Env) {
         while let Some((recipient, stubs)) = self.awaiting_credit.pop_front() {
-            let headroom = Headroom::now();
-            let credit = headroom.reserve(credit_bytes(&stubs));
-            if credit.is_none() && !env.shared.memory.cold_overdraft.try_take(headroom, env.now.steady_ms) {
+            let Some(credit) = FetchCredit::take(env, &stubs) else {
                 return self.awaiting_credit.push_front((recipient, stubs));
-            }
+            };
             self.reader.fetch(Purpose::Reply(recipient, credit), stubs);
         }
     }
@@ -163,9 +186,8 @@ impl TierDriver {
     }
 }
 
-/// Returns the room for fetched values and the replies that copy them.
-pub(in crate::shard) fn credit_bytes(stubs: &[Stub]) -> usize {
-    2 * total_bytes(stubs)
+fn is_small(stubs: &[Stub]) -> bool {
+    total_bytes(stubs) <= threshold!(MIN_CREDIT_BYTES)
 }
 
 fn total_bytes(stubs: &[Stub]) -> usize {
@@ -380,9 +402,7 @@ impl Shard {
                         cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
-                    if credit.is_none() {
-                        self.env.shared.memory.cold_overdraft.is_taken.store(false, SeqCst);
-                    }
+                    credit.release(&self.env);
                 }
                 Purpose::Snapshot(window) => self.data.keyspace.return_cold_window(window, values),
                 Purpose::Task(sender) => sender.send(values),
