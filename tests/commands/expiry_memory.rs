@@ -514,7 +514,8 @@ fn scan_shows_a_small_data_set_in_one_page() {
         assert_eq!(page(&mut conn, ""), ("0".into(), keys.clone()), "{shards} shards");
         assert_eq!(page(&mut conn, "TYPE STRING MATCH key:[34]").1, keys[3..5]);
         assert_eq!(page(&mut conn, "TYPE list"), ("0".into(), vec![]));
-        assert_eq!(conn.cmd("SCAN 0 TYPE nonsense"), Reply::Error(b"ERR unknown type name 'nonsense'".to_vec()));
+        assert_eq!(page(&mut conn, "TYPE nonsense"), ("0".into(), vec![]));
+        assert_eq!(page(&mut conn, "TYPE vectorset TYPE string").1, keys);
         let (next, some) = page(&mut conn, "COUNT 4");
         assert!(next != "0" && some.len() == 4, "{next} {some:?}");
         // SCAN removes the expired keys that it visits.

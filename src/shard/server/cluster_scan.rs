@@ -94,6 +94,10 @@ fn parse_options(args: &Args<'_>) -> Result<(ScanOptions, Option<u16>), Error> {
             Some(value) => only = Some(slot(value)?),
             None => options.take(args, at)?,
         }
+        // Only Valkey has this command, and it refuses an unknown type.
+        if options.has_unknown_type() {
+            return Err(Error::concat(&[b"ERR unknown type name '", args.get(at + 1), b"'"]));
+        }
     }
     Ok((options, only))
 }

@@ -25,13 +25,21 @@ use crate::types::numbers::parse_u64;
 /// The options of SCAN.
 pub(super) struct ScanOptions {
     pattern: Option<SmallVec<[u8; 64]>>,
-    kind: Option<Kind>,
+    types: TypeFilter,
     pub count: usize,
+}
+
+#[derive(PartialEq)]
+enum TypeFilter {
+    All,
+    Only(Kind),
+    /// As in Redis, an unknown name matches no key. It may be the type of a module that this server lacks.
+    Unknown,
 }
 
 impl Default for ScanOptions {
     fn default() -> ScanOptions {
-        ScanOptions { pattern: None, kind: None, count: 10 }
+        ScanOptions { pattern: None, types: TypeFilter::All, count: 10 }
     }
 }
 
@@ -44,12 +52,15 @@ impl ScanOptions {
         } else if args.is(at, "match") {
             self.pattern = (value != b"*").then(|| SmallVec::from_slice(value));
         } else if args.is(at, "type") {
-            let unknown = || Error::concat(&[b"ERR unknown type name '", value, b"'"]);
-            self.kind = Some(Kind::named(value).ok_or_else(unknown)?);
+            self.types = Kind::named(value).map_or(TypeFilter::Unknown, TypeFilter::Only);
         } else {
             return Err(Error::Syntax);
         }
         Ok(())
+    }
+
+    pub(super) fn has_unknown_type(&self) -> bool {
+        self.types == TypeFilter::Unknown
     }
 
     pub(super) fn pattern(&self) -> Option<&[u8]> {
@@ -57,7 +68,7 @@ impl ScanOptions {
     }
 
     pub(super) fn wants(&self, met: &ScannedKey<'_>) -> bool {
-        self.kind.is_none_or(|kind| kind == met.kind)
+        (self.types == TypeFilter::All || self.types == TypeFilter::Only(met.kind))
             && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, met.key, glob::Case::Sensitive))
     }
 }

@@ -93,7 +93,7 @@ fn scan(g: &mut Gen) -> Step {
             2 | 3 => options.extend([g.spelled("COUNT"), g.rng.between(1, 50).to_string().into_bytes()]),
             4 => options.extend([g.spelled("COUNT"), g.small_int()]),
             5 => {
-                // Redis 7.0 takes any name, newer servers refuse an unknown one.
+                // Redis takes any name, but Valkey refuses an unknown one.
                 let kind = g.rng.pick(&["string", "list"]);
                 options.extend([g.spelled("TYPE"), g.spelled(kind)]);
             }
