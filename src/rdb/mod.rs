@@ -44,7 +44,7 @@ mod writer;
 mod zset;
 
 pub use dialect::Dialect;
-pub(crate) use dump::{Portable, dump_exactly, dump_in};
+pub(crate) use dump::{Portable, dump_exactly, dump_in, serialized_len};
 pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};
 pub use error::{Error, Reason};
 pub(crate) use large::approximate_bytes;

@@ -4,6 +4,7 @@ use super::{Compression, Dialect, Version, WRITE_VERSION, crc, decode_value, has
 use crate::types::value::{Value, ValueRef};
 use crate::types::{Encodings, Object};
 
+const TYPE_BYTES: usize = 1;
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
 
@@ -53,6 +54,11 @@ pub(crate) fn dump_in(dialect: Dialect, value: ValueRef<'_>, compression: Compre
 /// payload by its version, and a Basalt node propagates its [`Portable`] form.
 pub(crate) fn dump_exactly(value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
     dump_with(Dialect::Redis, value, compression, true)
+}
+
+/// Returns the length of the value within its DUMP payload. This builds the whole encoding.
+pub(crate) fn serialized_len(dialect: Dialect, value: ValueRef<'_>, compression: Compression) -> usize {
+    dump_in(dialect, value, compression).len() - TYPE_BYTES - VERSION_BYTES - CRC_BYTES
 }
 
 fn dump_with(dialect: Dialect, value: ValueRef<'_>, compression: Compression, keeps_active_times: bool) -> Vec<u8> {

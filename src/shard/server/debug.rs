@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ask_cluster_state_machine;
-use crate::base::swarm;
 use crate::base::sys::total_system_bytes;
+use crate::base::{swarm, transit};
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::{Expiry, ExpiryMode, Held, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
+use crate::rdb::{self, Compression};
 use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
@@ -183,7 +184,7 @@ async fn object(call: &TaskCall) -> Result<Out, Error> {
             text
         })
         .await;
-    let text = found?.ok_or(Error::NoSuchKey)?;
+    let text = found??;
     build_reply(call.proto, |out| {
         out.simple(&text);
         Ok(())
@@ -406,14 +407,20 @@ fn create_keys(shard: &mut Shard, database: usize, numbers: Range<usize>, prefix
     }
 }
 
-fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Option<String> {
-    let meta = data.view(database, env.now, false).meta(key)?;
+fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Result<String, Error> {
+    let mut view = data.view(database, env.now, false);
+    let meta = view.meta(key).ok_or(Error::NoSuchKey)?;
+    let value = view.try_copy(key)?.ok_or(Error::NoSuchKey)?.value;
+    if !transit::may_allocate(2 * value.heap_bytes()) {
+        return Err(Error::OutOfMemory);
+    }
+    let compression = Compression::from_directive(env.config.rdbcompression);
     let idle_s = meta.idle_ms / 1000;
-    Some(format!(
+    Ok(format!(
         "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{idle_s}",
         meta.bytes,
         meta.encoding,
-        meta.bytes,
+        rdb::serialized_len(env.config.rdb_dialect.into(), value.as_ref(), compression),
         (env.now.unix_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
     ))
 }

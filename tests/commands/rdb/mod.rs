@@ -2,6 +2,7 @@
 
 mod files;
 mod hashes;
+mod lengths;
 mod lists;
 mod sets;
 mod streams;
