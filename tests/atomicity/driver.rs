@@ -6,11 +6,11 @@
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
-use crate::common::{Rng, Server, WAIT_TIMEOUT, wait_until};
+use crate::common::{Rng, Server, WAIT_TIMEOUT, line_field};
 use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
 use crate::workload::{Expect, Script, Then, args, database_of, script};
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Maximum unanswered commands: enough to make four shards contend, and few enough for the exact search, whose cost
 /// grows with the number of overlapping commands.
@@ -18,6 +18,8 @@ const MAX_IN_FLIGHT: usize = 10;
 
 struct Client {
     conn: Conn,
+    /// The connection's CLIENT ID. Its address would be ambiguous, because a reset frees the port at once.
+    id: i64,
     script: Script,
     /// The next unit to send.
     unit: usize,
@@ -48,8 +50,8 @@ pub(crate) struct Driver<'a> {
     history: Vec<Op>,
     /// Number of send and receive events so far.
     events: u64,
-    /// Addresses of dropped clients that the server may still know.
-    dropped: Vec<String>,
+    /// IDs of dropped clients that the server may still know.
+    dropped: Vec<i64>,
     /// The contents of the databases at the end of the last window.
     held: Vec<Vec<Reply>>,
     pub tally: Tally,
@@ -63,12 +65,16 @@ fn connect(server: &Server, database: u8) -> Conn {
 
 impl<'a> Driver<'a> {
     pub(crate) fn new(server: &'a Server, seed: u64, clients: usize) -> Driver<'a> {
-        let client = |i: usize| Client {
-            conn: connect(server, database_of(i)),
-            script: Script { planned: Vec::new(), units: Vec::new() },
-            unit: 0,
-            first_op: 0,
-            waiting: VecDeque::new(),
+        let client = |i: usize| {
+            let mut conn = connect(server, database_of(i));
+            Client {
+                id: conn.ok("CLIENT ID").int(),
+                conn,
+                script: Script { planned: Vec::new(), units: Vec::new() },
+                unit: 0,
+                first_op: 0,
+                waiting: VecDeque::new(),
+            }
         };
         let mut readers: Vec<Conn> = (0..DATABASES).map(|database| connect(server, database as u8)).collect();
         let held = readers.iter_mut().map(read_all).collect();
@@ -170,13 +176,14 @@ impl<'a> Driver<'a> {
             return;
         }
         let then = unit.then;
-        self.dropped.push(client.conn.local_address());
+        self.dropped.push(client.id);
         let leaving = std::mem::replace(&mut client.conn, connect(self.server, database_of(i)));
         if then == Then::Reset {
             leaving.reset()
         } else {
             drop(leaving)
         }
+        client.id = client.conn.ok("CLIENT ID").int();
         self.tally.dropped += 1;
     }
 
@@ -217,10 +224,17 @@ impl<'a> Driver<'a> {
     fn settle(&mut self) {
         let reader = &mut self.readers[0];
         let dropped = std::mem::take(&mut self.dropped);
-        wait_until("dropped clients are gone", || {
-            let list = reader.cmd("CLIENT LIST").text();
-            !dropped.iter().any(|address| list.contains(&format!("addr={address} ")))
-        });
+        let is_dropped = |line: &&str| dropped.contains(&line_field(line, "id").unwrap().parse().unwrap());
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let list = reader.ok("CLIENT LIST").text();
+            let remaining: Vec<&str> = list.lines().filter(is_dropped).collect();
+            if remaining.is_empty() {
+                break;
+            }
+            assert!(Instant::now() < deadline, "dropped clients remain:\n{}", remaining.join("\n"));
+            std::thread::sleep(Duration::from_millis(5));
+        }
         // A pause may still hold back commands of those clients.
         reader.ok("CLIENT UNPAUSE");
         // A command may have been in flight to another shard when its client left. DBSIZE visits every shard over the
