@@ -140,7 +140,7 @@ pub(super) static ABSENT: &[Directive] = &[
     obsolete(&["maxmemory-scripts"], "0", Scripting, "No effect: the limit of the script cache is fixed."),
     kept(&["lua-enable-insecure-api", "lua-enable-deprecated-api"], YES_NO, "no", Protected, Scripting, "No effect: scripts never have getfenv, setfenv or newproxy."),
 
-    kept(&["loading-process-events-interval-bytes"], Kind::Bytes { min: 1024, max: i32::MAX as u64 }, "2mb", Runtime, Persistence, "No effect: clients are answered throughout a load."),
+    kept(&["loading-process-events-interval-bytes"], Kind::Bytes { min: 1024, max: i32::MAX as u64 }, "2mb", Runtime, Persistence, "No effect: clients are answered throughout a long load."),
     kept(&["rdb-del-sync-files"], YES_NO, "no", Runtime, Persistence, "No effect: the temporary files of a full sync are always removed."),
     kept(&["sanitize-dump-payload"], Kind::Choice(&["no", "yes", "clients"]), "no", Runtime, Persistence, "No effect: payloads are always checked."),
     kept(&["aof-use-rdb-preamble"], YES_NO, "yes", Runtime, Persistence, "No effect: the append-only file always begins with RDB data."),

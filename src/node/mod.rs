@@ -167,6 +167,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let tier = open_tier(&config)?;
     // A node with data to load reports readiness only after loading.
     let restores = found.has_data();
+    let file_bytes = restores.then(|| found.total_bytes());
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
     let config = Arc::new(config);
     let (starter, requests) = mpsc::channel();
@@ -207,7 +208,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
                 }
                 let mut shard =
                     Shard::new(id, shared.shards.initial_slots.copy(), shared.clone(), config, commands, seed);
-                shard.set_initial_role(restores);
+                shard.set_initial_role(file_bytes);
                 shard.change_users(io, &users, None);
                 if let Some(topology) = &topology {
                     shard.take_topology(io, topology.clone());

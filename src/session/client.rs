@@ -120,6 +120,8 @@ impl PauseReason {
     pub(crate) const DUE_MOVES: PauseReason = PauseReason(1 << 15);
     /// The next command waits for values from the SSD tier.
     pub(crate) const FETCH: PauseReason = PauseReason(1 << 16);
+    /// The next command waits for a short load at start-up.
+    pub(crate) const LOAD: PauseReason = PauseReason(1 << 17);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 

@@ -368,6 +368,11 @@ pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;
 /// The longest interval between two checks of lingering sockets. The interval starts at 1 ms and doubles.
 pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);
 
+/// The largest files for whose load at start-up commands wait. Redis reads this much before it serves any client.
+pub const SHORT_LOAD_BYTES: usize = 2 << 20;
+/// How long commands wait for such a load.
+pub const SHORT_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The default timeout of GROUP VERIFY. It covers a running save and the digest of many gigabytes under load.
 pub const VERIFY_TIMEOUT_MS: u64 = 600_000;
 /// The timeout grows by the time in which a slow disk reads the SSD tier twice.

@@ -120,6 +120,7 @@ pub(crate) struct Shard {
     replication: replication::Replication,
     cluster: cluster::ClusterPart,
     metrics: pipeline::metrics::Metrics,
+    short_load: clients::short_load::ShortLoad,
 
     // Work in progress with other shards
     /// Commands on their way to or from other shards.
@@ -142,6 +143,7 @@ pub(crate) fn start(core: &Rc<Core<Shard>>) {
     core.with(|shard, io| _ = shard.env.shared.of(shard.env.id).listeners.set(io.shared_listeners()));
     core.with(|shard, io| shard.data.start_tier(io));
     data::background::start(core);
+    clients::short_load::start_timeout(core);
     if core.with(|shard, _| shard.env.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
         if core.with(|shard, _| shard.env.shards()) > 1 {
@@ -347,6 +349,7 @@ impl Shard {
             shared_calls: Default::default(),
             slot_moves: Default::default(),
             key_usage: Default::default(),
+            short_load: Default::default(),
             load_meter: Default::default(),
             coordinator: Default::default(),
             env: Env::new(id, slots, shared, config, commands),
@@ -355,9 +358,10 @@ impl Shard {
         shard
     }
 
-    /// Sets the role at start-up. `restores` means that data must be loaded from disk before clients are served.
-    pub(crate) fn set_initial_role(&mut self, restores: bool) {
-        if restores {
+    /// Sets the role at start-up. `file_bytes` is the size of the files to load before clients are served, if any.
+    pub(crate) fn set_initial_role(&mut self, file_bytes: Option<u64>) {
+        if let Some(file_bytes) = file_bytes {
+            self.short_load.begin_if_small(file_bytes);
             self.set_role(role::Role::Restoring);
             self.set_loading(role::Loading::Blocking);
         } else {

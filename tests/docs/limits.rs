@@ -373,6 +373,11 @@ fn replication_and_persistence() -> Table {
             "The synchronisation fails. A primary sends one per shard at most.",
         )
         .row(
+            "load at start-up for which commands wait",
+            format!("{}; {} s", bytes(shard::SHORT_LOAD_BYTES), shard::SHORT_LOAD_TIMEOUT.as_secs()),
+            "Commands get `LOADING` until the load ends.",
+        )
+        .row(
             "snapshot data that shards have not loaded",
             queue_bytes(load::IN_FLIGHT_BYTES),
             "The socket or file is not read until they catch up.",

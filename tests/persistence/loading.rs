@@ -8,8 +8,10 @@ use crate::common::{Kind, Launch, Node, Rng, Server, seed, wait_until};
 use crate::support::{Load, Mix};
 use basalt::config::cli::Checker;
 use basalt::persistence::check;
+use basalt::shard::limits::{SHORT_LOAD_BYTES, SHORT_LOAD_TIMEOUT};
 use std::fs;
 use std::os::unix::net::UnixDatagram;
+use std::time::Instant;
 
 const INCREMENT: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 const DUMP: &str = "dump.rdb";
@@ -45,9 +47,34 @@ fn start(name: &str, bytes: &[u8]) -> Result<Server, String> {
     Err(server.log())
 }
 
+/// Starts a node from a snapshot of ten keys, each of which takes `delay_us` to load.
+fn start_from_small_snapshot(delay_us: &str) -> (Server, Instant) {
+    let source = Server::basalt(&["--enable-debug-command", "yes"]);
+    source.conn().ok("DEBUG POPULATE 10");
+    source.conn().ok("SAVE");
+    let launch = Launch::basalt().args(&["--shards", "2", "--key-load-delay", delay_us]);
+    put_file(&launch, DUMP, &fs::read(source.dir().join(DUMP)).unwrap());
+    let began = Instant::now();
+    (launch.start(), began)
+}
+
+#[test]
+fn the_first_commands_wait_for_a_small_snapshot() {
+    let (server, began) = start_from_small_snapshot("30000");
+    let mut conn = server.conn();
+    for key in 0..10 {
+        let reply = conn.cmd(&format!("GET key:{key}")).text();
+        // A busy machine can make any load a long one.
+        let is_long = reply.starts_with("LOADING") && began.elapsed() >= SHORT_LOAD_TIMEOUT;
+        assert!(reply == format!("value:{key}") || is_long, "{reply}");
+    }
+}
+
 #[test]
 fn info_shows_a_load_until_commands_are_served() {
-    let file = encode(&["SET", "key", "1"]).repeat(20_000);
+    // Commands would wait for the load of a smaller file.
+    let padding = encode(&["SET", "padding", &"x".repeat(SHORT_LOAD_BYTES)]);
+    let file = [padding, encode(&["SET", "key", "1"]).repeat(20_000)].concat();
     for _ in 0..10 {
         let launch = Launch::basalt().args(&["--shards", "8", "--appendonly", "yes"]);
         put_file(&launch, INCREMENT, &file);

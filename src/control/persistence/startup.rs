@@ -50,6 +50,10 @@ impl StartupFiles {
         !self.parts.is_empty()
     }
 
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.len).sum()
+    }
+
     /// The time since the newest of the files was written.
     pub(super) fn age(&self) -> Option<Duration> {
         let written = self.parts.iter().filter_map(|part| part.path.metadata().ok()?.modified().ok()).max()?;

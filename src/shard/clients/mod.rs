@@ -8,7 +8,8 @@
 //! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, `tick_limit.rs`
 //!   spreads a burst of replies over ticks, and `evicting.rs` closes the largest clients.
 //! - `credit.rs` makes it wait for headroom: for a request in `intake.rs`, and for a reply in `large_replies.rs`.
-//! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
+//! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses. `short_load.rs` holds them
+//!   while a starting node loads small files.
 //! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica. `lingering.rs` closes
 //!   the clients of a group's former primary.
 
@@ -29,6 +30,7 @@ pub(super) mod output;
 pub(super) mod pauses;
 mod postponing;
 pub(super) mod reserve;
+pub(super) mod short_load;
 mod tick_limit;
 pub(super) mod tls;
 

@@ -101,6 +101,7 @@ impl Shard {
         self.data.log_for_stream(logs && role == Role::Primary);
         self.set_role(role);
         self.set_loading(Loading::No);
+        self.short_load.end(&self.env, &mut self.clients);
     }
 
     /// Records whether the link to the primary is up.

@@ -67,7 +67,7 @@ impl World {
         let core = |(id, io)| {
             let mut shard =
                 Shard::new(id, SlotMap::even(shards), shared.clone(), config.clone(), commands.clone(), HASH_SEED);
-            shard.set_initial_role(false);
+            shard.set_initial_role(None);
             let core = testing::core(shard, io);
             attach_executor(&core);
             core

@@ -2,7 +2,7 @@
 //! `control/persistence/startup.rs` chooses between the RDB file and the append-only file.
 //!
 //! Invariants
-//! - Clients get `LOADING` until everything is loaded.
+//! - Clients get `LOADING` until everything is loaded, or wait if the files are small.
 //! - An append-only file that ends inside a command or MULTI block is truncated there if `aof-load-truncated` allows
 //!   it, and the removed tail is kept in a separate file. Any other damage ends the process and leaves the files
 //!   untouched ([`failures`]).
@@ -281,9 +281,9 @@ impl ControlExecutor {
 
     /// Starts loading the files in `found`. For DEBUG RELOAD, `reloads` is the pending reply to that command.
     pub(super) fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
+        let total_bytes = found.total_bytes();
         let StartupFiles { mut parts, files, proven, locks } = found;
         let Some(part) = parts.pop_front() else { return };
-        let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
         self.files.restore = Some(Box::new(Restore {
             id: self.replica.next_load_id(),
             began: Instant::now(),

@@ -22,6 +22,7 @@
 //! | a write that the disk cannot take | MISCONF | `node_state.rs` |
 //! | a write while Sentinels may be replacing a busy primary | BUSY | `node_state.rs` |
 //! | a write with too few replicas, or on a replica | NOREPLICAS, READONLY | `node_state.rs` |
+//! | small files are being loaded at start-up | waits | `clients/short_load.rs` |
 //! | stale or incomplete data | MASTERDOWN, LOADING | `node_state.rs` |
 //! | a read while the primary's stream has unapplied writes | waits | `replication/late_reads.rs` |
 //! | CLIENT PAUSE, or a write pause of the node | waits, unless a member opens a link | `clients/pauses.rs` |
@@ -186,6 +187,9 @@ impl Shard {
         if self.gates.guarded
             && let Err(error) = self.env.check_node_state(traits, self.data.in_script())
         {
+            if self.short_load.hold(client) {
+                return Step::Wait;
+            }
             return self.reject(io, client, id, &error);
         }
         let reads = command.flags.has(Flags::READONLY) || command.group == Group::Scripting;
