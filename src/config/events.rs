@@ -76,7 +76,7 @@ impl KeyspaceEvents {
     }
 
     /// Returns the letters of all enabled flags, abbreviated with `A` where possible.
-    pub(super) fn letters(self) -> String {
+    pub(crate) fn letters(self) -> String {
         let has_alias = self.0 & CLASSES_OF_FLAG_A == CLASSES_OF_FLAG_A;
         let shown = if has_alias { self.0 & !CLASSES_OF_FLAG_A } else { self.0 };
         let letters = FLAGS.iter().filter(|(_, bit)| shown & bit != 0).map(|(letter, _)| *letter);

@@ -542,6 +542,7 @@ fn groups() -> Table {
             bytes(group::MAX_DOCUMENT_BYTES),
             "`SCRIPT LOAD` caches further scripts only on the primary, which logs a warning.",
         )
+        .row("time that `CONFIG SET notify-keyspace-events` waits for a stuck member", format!("{} s", group::STRAGGLER_WAIT_MS / 1000), "The command succeeds. The member takes the value later.")
         .row(
             "time that a change of users waits for a stuck member",
             format!("{} s", group::STRAGGLER_WAIT_MS / 1000),

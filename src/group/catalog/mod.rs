@@ -1,5 +1,5 @@
 //! The catalog: the documents that members share beside their data. They hold the users, the members' logins and the
-//! loaded scripts.
+//! loaded scripts. Its announcements also carry the primary's `notify-keyspace-events` ([`events`]).
 //!
 //! Only the primary writes a document. Each member announces its versions when they or its links change, and copies a
 //! later version from any member that has one. Nothing enters the replication stream or the data files, so a member
@@ -17,6 +17,7 @@
 //! Knows nothing about sockets, files, or the form of users and scripts.
 
 mod document;
+mod events;
 mod note;
 mod roster;
 #[cfg(test)]
@@ -36,10 +37,11 @@ pub(crate) use user_list::{UserList, UserName};
 
 use super::peers::MAX_PEERS;
 use document::Term;
+use events::Events;
 use note::{Announcement, Body, Progress};
 use roster::Seat;
 
-/// How long a change of users waits for a member that is up but that the majority does not need.
+/// How long a change of users or of keyspace events waits for a member that is up but not needed.
 pub const STRAGGLER_WAIT_MS: u64 = 1000;
 /// How long a change waits for a majority.
 pub const MAJORITY_WAIT_MS: u64 = 10_000;
@@ -54,6 +56,7 @@ pub(crate) struct Catalog {
     login: Option<String>,
     /// Indexed by topic.
     shelves: [Shelf; 3],
+    events: Events,
     /// The latest announcement from each address, with its serial number.
     peers: BTreeMap<String, (u64, Announcement)>,
     own: Announcement,
@@ -288,6 +291,7 @@ impl Catalog {
             self.record_logins(roster);
         }
         Topic::ALL.into_iter().for_each(|topic| self.copy(roster, topic, now_ms));
+        self.copy_events(roster);
         has_changed |= self.update_announcement(roster);
         if has_changed || has_new_roster {
             self.serial += 1;
@@ -358,6 +362,7 @@ impl Catalog {
             term: roster.term,
             login: self.login.clone(),
             topics: Topic::ALL.map(progress).to_vec(),
+            events: Some(Box::new(self.events.latest().clone())),
         };
         replace(&mut self.own, new) != self.own
     }

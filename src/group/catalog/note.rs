@@ -1,6 +1,7 @@
 //! The catalog's messages. Each is one line on a link between members.
 
 use super::document::{Term, Topic, Version};
+use super::events::EventsChange;
 use crate::group::wire::{Wire, Words, wire_enum, wire_struct};
 
 /// A member without a catalog closes a link on an unknown kind of message. It ignores a hand-over request for a group
@@ -65,8 +66,10 @@ pub(super) struct Announcement {
     pub login: Option<String>,
     /// Indexed by topic. `None` for a topic that the sender does not replicate.
     pub topics: Vec<Option<Progress>>,
+    /// `None` from an earlier version, which keeps its own `notify-keyspace-events`.
+    pub events: Option<Box<EventsChange>>,
 }
-wire_struct!(Announcement { group, run, term, login, topics });
+wire_struct!(Announcement { group, run, term, login, topics; events });
 
 impl Announcement {
     pub(super) fn progress(&self, topic: Topic) -> Option<Progress> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::cluster::{Publication, Viewer};
 use crate::commands::replication::FailoverRequest;
 use crate::commands::{Error, Outcome};
-use crate::config::{Config, PrimaryAddress};
+use crate::config::{Config, KeyspaceEvents, PrimaryAddress};
 use crate::group::Change;
 use crate::group::catalog::{Document, Receipt, UserName, Version};
 use crate::journal::log::LogBatch;
@@ -131,7 +131,7 @@ pub(crate) enum GroupRequest {
     },
 }
 
-/// A request about the users and scripts that a group replicates.
+/// A request about the users, scripts and keyspace events that a group replicates.
 pub(crate) enum CatalogRequest {
     /// Replaces the users. `needs_logins` means that a member may no longer be able to log in as one of them.
     SetUsers { edit: UsersEdit, needs_logins: bool, answer: Answer<Result<Receipt, Error>> },
@@ -139,6 +139,10 @@ pub(crate) enum CatalogRequest {
     Confirm { receipt: Receipt, answer: Answer<Outcome> },
     /// SCRIPT LOAD, or SCRIPT FLUSH if `loaded` is `None`. Answered when a majority has the change.
     ChangeScripts { loaded: Option<Vec<u8>>, answer: Answer<Outcome> },
+    /// Reports a CONFIG SET of `notify-keyspace-events`. On a primary, answered when the members that are up have it.
+    ChangeEvents { events: KeyspaceEvents, answer: Answer<()> },
+    /// Follows `Order::AdoptEvents`. Answered with `None` if the value has a letter that this version does not know.
+    TakeEvents(Answer<Option<KeyspaceEvents>>),
     /// Answered with the logins and the users.
     Read(Answer<[Document; 2]>),
     /// The answer to `Order::AdoptUsers`.

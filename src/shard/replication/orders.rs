@@ -15,7 +15,7 @@ use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
 use crate::shard::scripts::admin::start_adding_libraries;
-use crate::shard::server::group_users;
+use crate::shard::server::{group_events, group_users};
 use crate::shard::transactions::blocking::record_wait_number;
 use crate::shard::{Env, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
 use crate::slots::{SlotSet, Topology};
@@ -76,6 +76,8 @@ pub(crate) enum Order {
     ChangeRole { target: Option<PrimaryAddress>, reports: bool },
     /// To the first shard: apply the users and logins of the group's catalog.
     AdoptUsers,
+    /// To the first shard: apply the group's `notify-keyspace-events`.
+    AdoptEvents,
     /// To the first shard: check and apply a merge with another group's users, which gives about this list.
     MergeUsers(Vec<u8>),
     /// To the first shard: load these function libraries of another group, except those that this one has.
@@ -180,6 +182,7 @@ impl Shard {
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
             Order::AdoptUsers => group_users::start_adoption(&self.env),
+            Order::AdoptEvents => group_events::start_adoption(&self.env),
             Order::MergeUsers(list) => group_users::start_merge(&self.env, list),
             Order::AddLibraries(codes) => start_adding_libraries(&self.env, codes),
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),

@@ -13,7 +13,7 @@ use crate::resp::Out;
 use crate::session::client::Client;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
-use crate::shard::server::{group_users, reconfigure};
+use crate::shard::server::{group_events, group_users, reconfigure};
 
 pub(super) async fn config(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
@@ -67,6 +67,7 @@ async fn set(call: &TaskCall) -> Result<(), Error> {
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
     let origin = call.here(|shard, _| shard.clients.get(call.socket).map_or(Origin::Remote, origin_of));
     let receipt = reconfigure::set(&call.core, pairs, origin).await.map_err(Error::with)?;
+    group_events::publish(&call.core, &words).await;
     group_users::confirm(&call.core, receipt).await?;
     if names("dir") { sync_log(call).await } else { Ok(()) }
 }

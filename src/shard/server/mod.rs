@@ -12,6 +12,7 @@ mod cluster_scan;
 mod config;
 mod debug;
 mod group;
+pub(super) mod group_events;
 pub(super) mod group_users;
 mod hotkeys;
 mod info;

@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod crowding;
 mod damage;
 mod divergence;
+mod events;
 mod flow;
 mod forming;
 mod hand_over;

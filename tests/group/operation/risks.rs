@@ -15,13 +15,15 @@ fn assert_ready_with_warning(member: &Member, warning: &str) {
 #[test]
 fn settings_that_differ_are_named() {
     let group = start(&[]);
-    group.wait_for_field(0, "group_problem", "");
+    let primary = group.settle();
+    let replica = &group[group.others(primary)[0]];
+    group.wait_for_field(primary, "group_problem", "");
     let settings = [("maxmemory-policy", "allkeys-lru"), ("notify-keyspace-events", "KEA")];
-    settings.iter().for_each(|(name, value)| group[1].set(name, value));
-    let warning = format!("{} has another 'maxmemory-policy' and 'notify-keyspace-events'", group[1].address);
-    assert_ready_with_warning(&group[0], &warning);
+    settings.iter().for_each(|(name, value)| replica.set(name, value));
+    let warning = format!("{} has another 'maxmemory-policy' and 'notify-keyspace-events'", replica.address);
+    assert_ready_with_warning(&group[primary], &warning);
     // A rolling restart that changes a setting must be able to continue.
-    assert!(tool(&group[0], "--healthcheck redundant").is_ok());
+    assert!(tool(&group[primary], "--healthcheck redundant").is_ok());
     settings.iter().for_each(|(name, value)| group.set_on_all(name, value));
     group.wait_for_field(0, "group_problem", "");
     group.set_on_all("min-replicas-to-write", "2");

@@ -12,7 +12,7 @@ use crate::acl::member::own_login;
 use crate::acl::{Change, Users, list};
 use crate::base::clock;
 use crate::commands::{Error, Outcome};
-use crate::config::Config;
+use crate::config::{Config, KeyspaceEvents};
 use crate::group::Group;
 use crate::group::catalog::{Catalog, MAX_DOCUMENT_BYTES, Receipt, Refusal, Roster, SavedUsers, Topic};
 use crate::script::Registry;
@@ -46,6 +46,10 @@ pub(super) struct CatalogSide {
     has_logged_full: bool,
     /// The commands that await a confirmation, at most one per client.
     waiting: Vec<(Receipt, Answer<Outcome>)>,
+    /// Whether the first shard has an order to take `notify-keyspace-events`.
+    is_adopting_events: bool,
+    /// The commands that have set `notify-keyspace-events`, each with its time. At most one per client.
+    waiting_for_events: Vec<(u64, Answer<()>)>,
 }
 
 impl CatalogSide {
@@ -72,6 +76,7 @@ impl CatalogSide {
             );
         }
         catalog.set_login(own_login(config));
+        catalog.set_configured_events(config.notify_keyspace_events.letters());
         config.member_logins = catalog.document(Topic::Logins).logins().map(|(_, login)| login.to_owned()).collect();
         for topic in [Topic::Logins, Topic::Users] {
             catalog.on_applied(topic, catalog.document(topic).version);
@@ -84,6 +89,8 @@ impl CatalogSide {
             is_adopting: false,
             has_logged_full: false,
             waiting: Vec::new(),
+            is_adopting_events: false,
+            waiting_for_events: Vec::new(),
         })
     }
 
@@ -135,6 +142,17 @@ impl CatalogSide {
                     Err(Refusal::TooLarge) => answer.send(io, Ok(())),
                 }
             }
+            CatalogRequest::ChangeEvents { events, answer } => {
+                if self.catalog.change_events(&roster, events.letters()) {
+                    self.waiting_for_events.push((clock::lease_ms(), answer));
+                } else {
+                    answer.send(io, ());
+                }
+            }
+            CatalogRequest::TakeEvents(answer) => {
+                self.is_adopting_events = false;
+                answer.send(io, KeyspaceEvents::parse(self.catalog.take_events()));
+            }
             CatalogRequest::Read(answer) => {
                 answer.send(io, [Topic::Logins, Topic::Users].map(|topic| self.catalog.document(topic).clone()));
             }
@@ -170,6 +188,7 @@ impl CatalogSide {
         if is_outdated && !std::mem::replace(&mut self.is_adopting, true) {
             io.post(0, Message::order(Order::AdoptUsers));
         }
+        self.step_events(io, &roster, now_ms);
         self.files.save(&self.catalog, now_ms);
         for (receipt, answer) in std::mem::take(&mut self.waiting) {
             match self.catalog.verdict(&roster, receipt, now_ms) {
@@ -183,6 +202,20 @@ impl CatalogSide {
             }
         }
         !self.catalog.delays_promotion(&roster)
+    }
+
+    /// Applies a new `notify-keyspace-events`, and answers the commands whose change has spread.
+    fn step_events(&mut self, io: &mut ShardIo, roster: &Roster<'_>, now_ms: u64) {
+        if self.catalog.has_unapplied_events() && !std::mem::replace(&mut self.is_adopting_events, true) {
+            io.post(0, Message::order(Order::AdoptEvents));
+        }
+        for (since_ms, answer) in std::mem::take(&mut self.waiting_for_events) {
+            if self.catalog.awaits_events(roster, now_ms.saturating_sub(since_ms)) {
+                self.waiting_for_events.push((since_ms, answer));
+            } else {
+                answer.send(io, ());
+            }
+        }
     }
 
     /// Loads a script, or flushes all. This repeats a shard's change of the cache, so that concurrent commands take effect
