@@ -14,7 +14,7 @@ use super::user::PasswordHash;
 use super::{DEFAULT_USER, Request, User, Users};
 use crate::commands::lookup::Commands;
 use crate::config::{Config, TlsUserField};
-use crate::resp::{Args, OwnedArgs, auth_command};
+use crate::resp::{Args, OwnedArgs, auth_command, write_command};
 
 pub(crate) const AUTH: &[u8] = b"aUtH";
 pub(crate) const PING: &[u8] = b"pInG";
@@ -26,6 +26,27 @@ pub(crate) fn login_commands<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> 
     let mut auth = auth_command(user, password);
     auth[0] = AUTH;
     [LOGIN.to_vec(), auth]
+}
+
+/// Returns the commands that open a link with `REPLCONF option GROUP words`, and their number.
+pub(crate) fn greeting(config: &Config, option: &str, words: &[&str]) -> (Vec<u8>, usize) {
+    let name = config.group.as_ref().map_or("", |group| &group.name);
+    let user = config.masteruser.as_encoded_bytes();
+    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+    if config.masterauth.is_set() {
+        commands.extend(login_commands((!user.is_empty()).then_some(user), config.masterauth.expose()));
+    }
+    commands.push(["REPLCONF", option, name].into_iter().chain(words.iter().copied()).map(str::as_bytes).collect());
+    let mut bytes = Vec::new();
+    for command in &commands {
+        write_command(&mut bytes, command.len(), command.iter().copied());
+    }
+    (bytes, commands.len())
+}
+
+/// Returns a digest of a user's passwords and rules. It shows that two members define the user alike.
+pub(crate) fn user_digest(user: &User) -> String {
+    digest(user.name().as_bytes(), &user.describe())
 }
 
 /// Returns whether a command says that the next AUTH has a member's login.

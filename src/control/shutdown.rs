@@ -42,6 +42,8 @@ struct PendingShutdown {
     /// Whether this replica has paused its primary's stream for the shutdown. Without the pause, the files would never
     /// catch up with that stream.
     holds_stream: bool,
+    /// Whether the shutdown has been requested again, which ends the wait for clients.
+    is_repeated: bool,
     /// The deadline for waiting for replicas.
     deadline: Instant,
     /// The clients that requested the shutdown. They are answered only if it is aborted.
@@ -70,6 +72,11 @@ impl ShutdownState {
         self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }
 
+    /// Whether a group's former primary should stay for its clients. Those that wait for the exit do not count.
+    pub(super) fn lingers_for(&self, clients: usize) -> bool {
+        self.pending.as_ref().is_some_and(|ending| !ending.is_repeated && clients > ending.answers.len())
+    }
+
     /// Registers a pending shutdown if there is none yet, and adds `answer` to the replies that the shutdown owes.
     fn register(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut PendingShutdown {
         let ending = self.pending.get_or_insert_with(|| {
@@ -82,6 +89,7 @@ impl ShutdownState {
                 wait: None,
                 stopped_at: None,
                 holds_stream: false,
+                is_repeated: false,
                 deadline,
                 answers: Vec::new(),
             }
@@ -133,6 +141,7 @@ impl ControlExecutor {
         if let Some(ending) = &mut self.shutdown.pending {
             // A shutdown is in progress, so this request joins it.
             ending.answers.extend(answer);
+            ending.is_repeated = true;
             ending.how = merge_shutdown_options(ending.how, how);
             if let Some(wait) = ending.wait
                 && how.now

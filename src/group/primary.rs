@@ -52,6 +52,10 @@ impl Tenure {
         matches!(self.stage, Stage::Resigned { .. })
     }
 
+    pub(super) fn has_handed_over(&self) -> bool {
+        matches!(self.stage, Stage::Resigned { successor: Some(_), since_ms } if self.lease_until_ms == since_ms)
+    }
+
     pub(super) fn pauses_writes(&self) -> bool {
         self.paused_ms.is_some()
     }

@@ -42,6 +42,7 @@ impl Group {
             is_async: self.settings.is_async,
             is_handing_over: self.tenure.as_ref().is_some_and(|tenure| tenure.is_handing_over()),
             awaits_successor: self.tenure.as_ref().is_some_and(|tenure| tenure.awaits_successor(self.now_ms)),
+            gateways: self.record().map(|record| self.gateways(record)).unwrap_or_default(),
             timeout_ms: self.settings.timeout_ms,
             commit_offset: committed,
             commit_lag_bytes: match self.tenure {
@@ -51,6 +52,14 @@ impl Group {
             commit_lag_ms: 0,
             members,
         }
+    }
+
+    fn gateways(&self, record: &Record) -> Vec<String> {
+        let is_up = |member: &&Member| self.beacon_of(member).is_some();
+        let Some(appointed) = self.appointed().filter(is_up) else { return Vec::new() };
+        let is_planned = record.primary.is_some_and(|primary| primary.is_planned);
+        let members = record.members.iter().filter(is_up).filter(|member| is_planned || member.id == appointed.id);
+        members.map(|member| member.address.clone()).collect()
     }
 
     fn listed_nodes(&self) -> Vec<MemberStatus> {

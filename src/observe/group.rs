@@ -64,6 +64,9 @@ pub(crate) struct GroupStatus {
     pub is_handing_over: bool,
     /// Whether that hand-over is about to end, or has paused writes.
     pub awaits_successor: bool,
+    /// The members whose connections may still lead to a primary: the appointed one, and after a hand-over all that are
+    /// up, because they forward. Any other may be frozen or cut off, and never close its connections.
+    pub gateways: Vec<String>,
     pub timeout_ms: u64,
     pub commit_offset: u64,
     /// On the primary, the bytes that are written but not committed. On a replica, those committed but not received.

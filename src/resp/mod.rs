@@ -11,6 +11,7 @@ mod args;
 mod attachment;
 mod cold;
 mod double;
+pub(crate) mod framing;
 mod output;
 pub mod parser;
 pub(crate) mod reply;

@@ -138,6 +138,10 @@ impl Registry {
         self.removals.load(Acquire)
     }
 
+    pub(crate) fn body_of(&self, sha: &[u8]) -> Option<Arc<[u8]>> {
+        self.script(sha).map(|script| script.body.clone())
+    }
+
     pub(super) fn script(&self, sha: &[u8]) -> Option<Arc<Script>> {
         lock(&self.scripts).by_sha.get(&parse_sha(sha)?).cloned()
     }

@@ -12,6 +12,7 @@ use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::{InputBlocks, QueryBuffer};
 use super::reply_queue::Replies;
+use super::upstream::{Purpose, Upstream};
 use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
@@ -122,6 +123,10 @@ impl PauseReason {
     pub(crate) const FETCH: PauseReason = PauseReason(1 << 16);
     /// The next command waits for a short load at start-up.
     pub(crate) const LOAD: PauseReason = PauseReason(1 << 17);
+    /// The next command waits for the end of a hand-over, or for the successor's replies to earlier commands.
+    pub(crate) const SUCCESSOR: PauseReason = PauseReason(1 << 18);
+    /// The client must look for its group's primary, and is closed after its outstanding replies.
+    pub(crate) const DISMISSED: PauseReason = PauseReason(1 << 19);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
@@ -158,6 +163,9 @@ pub(crate) struct Identity {
     pub unix_path: Option<String>,
     /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
     pub is_forwarded: bool,
+    /// Whether a former primary has opened the connection for a client whose login it has checked itself.
+    pub is_delegated: bool,
+    pub purpose: Purpose,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
     pub is_member: bool,
     /// Whether it has said that its next AUTH gives such a login.
@@ -363,9 +371,16 @@ pub(crate) struct Client {
     /// Set when the client has sent PSYNC and its connection is about to move to the control executor. Holds the PSYNC
     /// arguments and the replica's capabilities.
     pub replica_handover: Option<Box<(OwnedArgs, ReplicaCapabilities)>>,
+    /// Set once the client's commands are forwarded to the successor of this primary.
+    pub upstream: Option<Box<Upstream>>,
 }
 
 impl Client {
+    /// Returns whether a forwarded command has not been answered yet.
+    pub(crate) fn awaits_upstream(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| !upstream.owed.is_empty())
+    }
+
     /// Returns whether a command of the client waits for the node, as opposed to a key or the client itself.
     pub(crate) fn waits_for_node(&self) -> bool {
         (self.paused_by.any()
@@ -391,6 +406,8 @@ impl Client {
             ends,
             unix_path,
             is_forwarded: false,
+            is_delegated: false,
+            purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,
             name: String::new(),
@@ -446,6 +463,7 @@ impl Client {
             wrote: false,
             disconnected: false,
             replica_handover: None,
+            upstream: None,
         }
     }
 

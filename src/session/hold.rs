@@ -101,6 +101,13 @@ impl Withheld {
         }
     }
 
+    /// Lets the waiting output leave without a lease.
+    pub(crate) fn waive_lease(&mut self) {
+        for (release, _) in &mut self.parts {
+            release.at_us = 0;
+        }
+    }
+
     /// Returns the release of the first part that is waiting.
     pub(crate) fn next_release(&mut self) -> Option<&mut Release> {
         self.parts.front_mut().map(|(release, _)| release)

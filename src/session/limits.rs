@@ -20,3 +20,7 @@ pub(crate) const SWEEPS_PER_FULL_PASS: usize = 10;
 /// The maximum number of parts of a client's output that wait separately in the reply gate. Further output joins the
 /// last part, which then waits for both.
 pub(crate) const MAX_WITHHELD_PARTS: usize = 4;
+
+/// The commands, and their bytes, after which a forwarded client waits for the new primary's replies.
+pub(crate) const MAX_FORWARDED_COMMANDS: usize = 256;
+pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 10;

@@ -20,6 +20,7 @@ pub(crate) mod query_buffer;
 pub(crate) mod reply_queue;
 mod replying;
 pub(crate) mod table;
+pub(crate) mod upstream;
 pub(crate) mod usage;
 pub(crate) mod window;
 

@@ -361,6 +361,21 @@ pub const OUTPUT_A_TURN_BYTES: usize = OUTPUT_PER_TURN_BYTES;
 /// Maximum number of empty queues that the reply gate keeps for reuse. Each client with waiting output needs one.
 pub(crate) const SPARE_WITHHELD: usize = 1024;
 
+/// How long a primary that hands over holds new commands, so that those in flight can finish.
+pub(crate) const HAND_OVER_DRAIN_MS: u64 = 250;
+/// How long it then forwards. Clients that poll for the primary, and load balancers, take up to 6 seconds to notice.
+pub const FORWARDING_MS: u64 = 7000;
+/// How long it forwards or redirects before an exit. Docker allows 10 seconds, which must include the final save.
+pub const EXIT_FORWARDING_MS: u64 = 2000;
+/// How much longer it waits for a busy client to become idle.
+pub const FORWARDING_GRACE_MS: u64 = 1000;
+/// The silence after which a client counts as idle. One that reacts to each reply sends sooner.
+pub(crate) const IDLE_BEFORE_CLOSE_MS: u64 = 3;
+/// How long subscribers stay after a hand-over, so that `+switch-master` reaches their applications first.
+pub(crate) const SUBSCRIBER_GRACE_MS: u64 = 250;
+/// The age from which a connection that cannot reach the primary is closed. It limits the rate of reconnections.
+pub const MIN_CONNECTION_MS: u64 = 1000;
+
 /// How long a group's former primary keeps a closed client's socket open, so that the last replies arrive.
 pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A socket whose last reply left longer ago than this does not linger.

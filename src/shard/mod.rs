@@ -26,6 +26,7 @@ mod clients;
 pub(crate) mod cluster;
 mod data;
 mod env;
+mod failover;
 pub mod limits;
 pub(crate) mod mesh;
 pub(crate) mod pipeline;
@@ -60,6 +61,7 @@ pub(crate) use cluster::migration;
 pub(crate) use data::loading;
 pub(crate) use data::tier::TIER_POLL;
 pub(crate) use env::Env;
+pub(crate) use failover::{PrimaryView, Window};
 pub(crate) use mesh::message::{
     Arrival, Handover, HandoverPeer, Message, Notice, post_notice, post_notice_to_others, send_to_control,
 };
@@ -118,6 +120,8 @@ pub(crate) struct Shard {
     /// Connections that MIGRATE keeps open.
     migrate_pool: server::MigratePool,
     replication: replication::Replication,
+    /// The clients of a group's former primary.
+    failover: failover::Failover,
     cluster: cluster::ClusterPart,
     metrics: pipeline::metrics::Metrics,
     short_load: clients::short_load::ShortLoad,
@@ -170,6 +174,7 @@ impl Service for Shard {
         self.read_inboxes(io);
         match event {
             _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
+            _ if self.failover.links.owns(&event) => self.on_client_link_event(io, event),
             Event::Received { socket, data } => self.on_received(io, socket, data),
             Event::SentPart { socket, bytes, held } => {
                 self.metrics.stats.counters.net_output_bytes += bytes as u64;
@@ -249,6 +254,9 @@ impl Service for Shard {
             self.run_heavy_work(io);
         }
         self.end_tier_tick(io);
+        if self.failover.has_due_clients() {
+            self.end_failover_tick(io);
+        }
         self.publish_effects(io);
         if self.place_bundles(io) {
             // A tick of its own costs more than a light part. A heavy part would delay the sends and the wake-ups.
@@ -340,6 +348,7 @@ impl Shard {
             migrate_pool: Default::default(),
             monitors: Default::default(),
             replication: Default::default(),
+            failover: Default::default(),
             cluster: Default::default(),
             metrics: pipeline::metrics::Metrics::new(&shared, &config, commands.count()),
             batches: Default::default(),

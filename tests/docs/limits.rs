@@ -500,6 +500,11 @@ fn groups() -> Table {
             "The hand-over is called off, and writes resume.",
         )
         .row(
+            "time that a primary [forwards](group-operations.md#hand-over-on-purpose) after its hand-over",
+            format!("{} s, or {} s before an exit", shard::FORWARDING_MS / 1000, shard::EXIT_FORWARDING_MS / 1000),
+            "Idle clients are closed. A second later, busy ones are closed after their outstanding replies.",
+        )
+        .row(
             "time that a shard or the disk makes no progress; a script's own running time, without its waits",
             directive("group-stall-timeout"),
             "A primary [gives up its role](group-operations.md#a-primary-that-cannot-serve). A replica gets no hand-over.",

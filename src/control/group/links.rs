@@ -13,13 +13,12 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::acl::member::{accepts_reply, login_commands};
+use crate::acl::member::{accepts_reply, greeting};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
 use crate::group::catalog::Note;
 use crate::group::{Group, Message};
 use crate::net::{Links, Target};
-use crate::resp::write_command;
 use crate::runtime::{Event, SocketId};
 use crate::shard::{Handover, ShardIo};
 
@@ -95,7 +94,7 @@ pub(crate) fn member_target(config: &Config, address: PrimaryAddress) -> Target 
 /// Connects to a member and greets it. Returns the socket, and the number of replies to expect.
 fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, usize)> {
     let socket = links.open(io, member_target(config, PrimaryAddress::of_member(address)?));
-    let (greeting, replies) = greeting(config, "group-link", "to", address);
+    let (greeting, replies) = greeting(config, "group-link", &["to", address]);
     links.send(io, socket, &greeting);
     Some((socket, replies))
 }
@@ -313,20 +312,6 @@ impl MemberLinks {
         self.probes.remove(&socket);
         self.links.close(io, socket);
     }
-}
-
-/// Returns the commands that log in and send `REPLCONF option NAME preposition address`, and their number.
-pub(crate) fn greeting(config: &Config, option: &str, preposition: &str, address: &str) -> (Vec<u8>, usize) {
-    let name = config.group.as_ref().map_or("", |group| &group.name);
-    let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
-    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
-    if config.masterauth.is_set() {
-        commands.extend(login_commands((!user.is_empty()).then_some(user), password));
-    }
-    commands.push(["REPLCONF", option, name, preposition, address].map(str::as_bytes).to_vec());
-    let mut bytes = Vec::new();
-    commands.iter().for_each(|words| write_command(&mut bytes, words.len(), words.iter().copied()));
-    (bytes, commands.len())
 }
 
 /// Turns the error reply to a greeting into a clause for the operator.

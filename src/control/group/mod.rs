@@ -6,6 +6,7 @@
 //! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
 //! - `health` watches the shards and the disk.
 //! - `ports` publishes the status for the Sentinel port and the primary port.
+//! - `clients` directs the clients of a former primary.
 //! - `catalog` replicates users and loaded scripts.
 //! - `commit` tells the shards which writes a majority has.
 //! - `verify` compares the members' data.
@@ -13,6 +14,7 @@
 //! The machine runs on the executor that also acknowledges and commits, so both stop in the same step that fences them.
 
 mod catalog;
+mod clients;
 mod commit;
 mod data_files;
 mod data_plane;
@@ -44,9 +46,10 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Handover, ShardIo, Shared};
 use catalog::CatalogSide;
+use clients::ClientFeed;
 use data_plane::DataPlane;
 use links::MemberLinks;
-pub(crate) use links::{describe_refusal, greeting, member_target};
+pub(crate) use links::{describe_refusal, member_target};
 use loss_keeper::LossKeeper;
 use ports::PortFeed;
 use state_file::StateFile;
@@ -71,6 +74,7 @@ pub(crate) struct GroupSide {
     loss_keeper: LossKeeper,
     plane: DataPlane,
     ports: Option<PortFeed>,
+    clients: ClientFeed,
     catalog: CatalogSide,
     /// The Sentinel port that is open. It does not follow a change of `port`.
     sentinel_port: u16,
@@ -126,6 +130,7 @@ impl GroupSide {
             loss_keeper,
             plane: DataPlane::default(),
             ports: None,
+            clients: ClientFeed::default(),
             sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
             needs_step: true,
             next_step: Instant::now(),
@@ -256,11 +261,11 @@ impl GroupSide {
         self.machine.cut_over()
     }
 
-    /// Announces a shutdown. Returns whether it must wait for a hand-over.
+    /// Announces a shutdown. Returns whether it must wait for a hand-over, or for the clients after one.
     pub(super) fn begin_exit(&mut self, hands_over: bool) -> bool {
         self.needs_step = true;
         self.machine.begin_exit(hands_over);
-        !self.machine.may_exit()
+        !self.machine.may_exit() || hands_over && self.clients.is_forwarding()
     }
 
     pub(super) fn cancel_exit(&mut self) {
@@ -341,6 +346,8 @@ impl ControlExecutor {
         group.loss_keeper.step(&self.env.config, &mut self.files, machine.losses(), now_ms);
         let orders = machine.orders();
         plane.update_shards(io, &self.env, orders);
+        let status = machine.status();
+        group.clients.publish(io, orders, &status, self.shutdown.is_pending());
         plane.update_pause(io, &mut self.barriers, orders);
         if group.catalog.step(io, &self.env.shared.scripting.registry, machine, links, now_ms) {
             plane.update_role(io, orders, machine.id(), &mut self.primary.machine, &mut self.replica);
@@ -357,7 +364,9 @@ impl ControlExecutor {
             order_all(io, || Order::Pulse);
             links.probe(io, &self.env.config, addresses);
         }
-        group.ports.iter_mut().for_each(|ports| ports.publish(machine.status(), now_ms));
+        if let Some(ports) = &mut group.ports {
+            ports.publish(status, now_ms);
+        }
         let wait_ms = if group.needs_step { 0 } else { machine.deadline_ms().saturating_sub(now_ms).max(1) };
         group.next_step = Instant::now() + Duration::from_millis(wait_ms);
         if let Some(outcome) = machine.take_change_outcome()
@@ -367,6 +376,7 @@ impl ControlExecutor {
         }
         if self.shutdown.is_pending()
             && machine.may_exit()
+            && !(group.clients.is_forwarding() && self.shutdown.lingers_for(self.env.shared.client_count()))
             && self.group_cluster.as_mut().is_none_or(|cluster| cluster.may_exit(now_ms))
             && self.shutdown.end_hand_over()
         {

@@ -8,7 +8,7 @@
 //! - Nothing is read from a client before the primary has accepted it, so a failed attempt can be repeated.
 //! - The member's own TLS session ends with the greeting. The client's runs from end to end, so the primary itself
 //!   verifies the client's certificate, and a member cannot claim one.
-//! - A relay ends when its primary no longer serves.
+//! - A relay ends when its primary neither serves nor forwards to a successor.
 
 mod relay;
 
@@ -21,9 +21,9 @@ use tracing::warn;
 
 use super::limits::{MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
 use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
-use crate::acl::member::accepts_reply;
+use crate::acl::member::{accepts_reply, greeting};
 use crate::config::PrimaryAddress;
-use crate::control::group::{describe_refusal, greeting};
+use crate::control::group::describe_refusal;
 use crate::net::{self, Links, Target};
 use crate::runtime::{Event, SocketId};
 use crate::shard::{
@@ -63,6 +63,8 @@ pub(super) struct PrimaryPort {
     primary: Option<(String, u64)>,
     /// The address at which the primary has accepted the last client. It saves a name lookup per connection.
     primary_ip: Option<IpAddr>,
+    /// The members to which relays may lead.
+    gateways: Vec<String>,
     waiting: Vec<Caller>,
     next_retry: Instant,
     links: Links,
@@ -76,6 +78,7 @@ impl PrimaryPort {
         PrimaryPort {
             primary: None,
             primary_ip: None,
+            gateways: Vec::new(),
             waiting: Vec::new(),
             next_retry: Instant::now(),
             links: Links::new(DNS_RESOLVED_TOKEN),
@@ -135,7 +138,7 @@ impl PrimaryPort {
     }
 
     fn dial(&mut self, io: &mut PortIo, env: &Env, address: PrimaryAddress, caller: Caller) {
-        let (greeting, replies) = greeting(&env.config, "group-client", "from", &caller.peer.to_string());
+        let (greeting, replies) = greeting(&env.config, "group-client", &["from", &caller.peer.to_string()]);
         let target = Target {
             host: self.primary_ip.map_or(address.host, |ip| ip.to_string()),
             port: address.port,
@@ -212,10 +215,13 @@ impl PrimaryPort {
     }
 
     pub(super) fn on_status(&mut self, io: &mut PortIo, env: &mut Env) {
+        if self.gateways != env.status.gateways {
+            self.gateways = env.status.gateways.clone();
+            self.relays.end_all_except_to(env, &self.gateways);
+        }
         let primary = env.status.primary.clone().map(|address| (address, env.status.epoch));
         if primary != self.primary {
             (self.primary, self.primary_ip) = (primary, None);
-            self.relays.end_all(env);
             self.cancel_attempts(io, env, |_| true);
             self.retry_waiting(io, env);
         }

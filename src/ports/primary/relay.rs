@@ -62,6 +62,8 @@ struct Relay {
     client: Side,
     /// `None` once the primary has closed its side, or if the client is refused.
     primary: Option<Side>,
+    /// The primary's address when the relay began.
+    member: Option<String>,
     deadline: Option<Instant>,
 }
 
@@ -103,7 +105,12 @@ impl Relays {
     pub(super) fn join(&mut self, io: &mut PortIo, env: &mut Env, client: OwnedFd, primary: OwnedFd, first: Vec<u8>) {
         let (client, primary) = (Side::attach(io, client, first), Side::attach(io, primary, Vec::new()));
         let sockets = [client.socket, primary.socket];
-        let key = self.relays.insert(Relay { client, primary: Some(primary), deadline: None });
+        let key = self.relays.insert(Relay {
+            client,
+            primary: Some(primary),
+            member: env.status.primary.clone(),
+            deadline: None,
+        });
         self.keys.extend(sockets.map(|socket| (socket, key)));
         self.relays[key].advance(io, env);
     }
@@ -111,7 +118,8 @@ impl Relays {
     /// Sends a client one reply, after a TLS handshake if the port has TLS, and closes it.
     pub(super) fn refuse(&mut self, io: &mut PortIo, env: &mut Env, fd: OwnedFd, reply: &[u8]) {
         let Ok(transport) = env.config.replication_tls().as_ref().map(tls::Context::accept).transpose() else { return };
-        let mut relay = Relay { client: Side::attach(io, fd, reply.to_vec()), primary: None, deadline: None };
+        let mut relay =
+            Relay { client: Side::attach(io, fd, reply.to_vec()), primary: None, member: None, deadline: None };
         let socket = relay.client.socket;
         relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
         match transport {
@@ -157,9 +165,10 @@ impl Relays {
         }
     }
 
-    /// Ends the relays to a primary that no longer serves.
-    pub(super) fn end_all(&mut self, env: &mut Env) {
-        for (_, relay) in self.relays.iter_mut().filter(|(_, relay)| relay.primary.is_some()) {
+    /// Ends the relays that lead to none of the `gateways`.
+    pub(super) fn end_all_except_to(&mut self, env: &mut Env, gateways: &[String]) {
+        let is_astray = |relay: &Relay| relay.member.as_ref().is_none_or(|member| !gateways.contains(member));
+        for (_, relay) in self.relays.iter_mut().filter(|(_, relay)| relay.primary.is_some() && is_astray(relay)) {
             relay.end_within(env, FAILOVER_GRACE);
         }
     }

@@ -16,6 +16,7 @@ use crate::net::{self, Endpoints};
 use crate::observe::stats::Counters;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
+use crate::session::upstream::Purpose;
 use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 
 pub(crate) const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -114,7 +115,8 @@ impl Shard {
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
         // A client of the primary port must not stay on a member that has lost the role while it was on its way.
-        if matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED) && !self.env.leads_group() {
+        let needs_primary = matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED);
+        if needs_primary && !self.failover.is_gateway(&self.env) {
             return self.env.shared.remove_client(self.env.id);
         }
         let is_reserved = matches!(listener, LISTENER_RESERVE | LISTENER_RESERVE_TLS);
@@ -125,6 +127,8 @@ impl Shard {
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
         let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;
+        let purpose = if needs_primary { Purpose::Primary } else { self.purpose_of_new_client() };
+        self.failover.set_purpose(&self.env, &mut client, purpose);
         client.placement.pinned.set(is_reserved || matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.client_memory.admit(&mut client);
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));

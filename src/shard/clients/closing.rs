@@ -37,6 +37,7 @@ impl Shard {
     ) -> Option<Box<Connection>> {
         let mut connection = self.clients.remove(socket)?;
         self.client_memory.release(&self.env, &mut connection.client);
+        self.failover.links.close(io, &mut connection.client);
         self.end_waiting(io, &mut connection.client);
         if let Some(number) = connection.client.block.transaction {
             self.cancel_transaction(io, number, socket);
@@ -77,6 +78,7 @@ impl Shard {
                 client.output.sending_bytes == 0 && (client.paused_by.any() || client.output_bytes() > 0);
             let exempt = client.is_listening()
                 || client.blocked.is_some()
+                || client.awaits_upstream()
                 || waits_for_node
                 || client.credit.awaits_input
                 || client.session.modes.from_primary;
@@ -125,7 +127,7 @@ impl Shard {
         let gone = sockets.iter().zip(net::detect_hang_ups(&fds)).filter(|(_, gone)| *gone);
         for (socket, _) in gone {
             // Unread input must be executed first, unless the client is blocked: then its later commands never run.
-            let waits = self.clients.get(*socket).is_some_and(|client| client.blocked.is_some());
+            let waits = self.clients.get(*socket).is_some_and(|client| client.paused_by.has(PauseReason::BLOCKED));
             if waits || io.unread_bytes(*socket) == 0 {
                 self.serve(io, *socket, |_, _, connection| connection.input.ended = true);
             }

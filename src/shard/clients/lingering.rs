@@ -18,6 +18,7 @@ use crate::session::table::ClientTable;
 use crate::shard::data::Data;
 use crate::shard::data::tier::{FetchCredit, TIER_POLL, fetch};
 use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
+use crate::shard::push::tracking::write_last_invalidation;
 use crate::shard::{Env, Shard, ShardIo};
 
 struct Lingering {
@@ -84,6 +85,7 @@ fn take_output_to_linger_for(
             return None;
         }
         let mut warm = data.reply_gate_mut().take_last_output(env, clients, client);
+        write_last_invalidation(client, &mut warm);
         let mut cold = Vec::from_iter(client.output.cold.take().map(|cold| cold.without_fetch()));
         if warm.has_cold_replies() {
             cold.push(ColdOutput::new(std::mem::take(&mut warm)));

@@ -70,7 +70,7 @@ impl Shard {
         }
         let pending = client.output_bytes();
         let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
-        if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working {
+        if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working && !client.awaits_upstream() {
             return Disposition::Close;
         }
         if client.output.overflow == Overflow::Headroom {

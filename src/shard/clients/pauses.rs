@@ -133,6 +133,7 @@ impl Shard {
     /// Pauses or resumes writes for the given reason. As in Redis, CLIENT PAUSE and UNPAUSE do not affect this.
     pub(crate) fn hold_writes(&mut self, why: WritePauseReason, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
+        self.failover.resignation.end_drain(&self.env, &mut self.clients);
         self.apply_holds();
     }
 

@@ -18,7 +18,7 @@ use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::{RESERVE_TIMEOUT_MS, RESERVED_CONNECTIONS};
 use crate::shard::{Env, Shard, ShardIo};
 
-const MAX_CLIENTS_ERROR: Error = Error::text("ERR max number of clients reached");
+pub(in crate::shard) const MAX_CLIENTS_ERROR: Error = Error::text("ERR max number of clients reached");
 
 /// The reserved connections, oldest first. Some may have ended.
 #[derive(Default)]

@@ -207,6 +207,7 @@ impl Shard {
         self.data.log_importing_slots_if_due(&self.env, &self.pauses);
         self.scripts.maintain();
         self.data.maintain_compression(&self.env);
+        self.failover.maintain(&self.env, &mut self.clients, io);
         self.migrate_pool.close_timed_out_links(io);
         self.wake_claiming_readers();
         self.transactions.blocked.set_timer(&self.env, &self.pauses);

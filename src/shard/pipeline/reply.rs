@@ -23,6 +23,11 @@ impl Shard {
         args: &Args<'_>,
         known: LookaheadHints,
     ) -> Step {
+        if client.upstream.is_some()
+            && let Some(step) = self.forward(client, args)
+        {
+            return step;
+        }
         if client.session.reply_mode == ReplyMode::On {
             return self.check_and_execute(io, client, args, known);
         }

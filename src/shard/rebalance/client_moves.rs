@@ -24,6 +24,7 @@ use crate::session::client::{Client, Connection, HeldBackOn, Identity, Input, Pa
 use crate::session::hold::Hold;
 use crate::session::placement::{self, Candidate, Placement, ShardLoad};
 use crate::session::table::ClientTable;
+use crate::session::upstream::Purpose;
 use crate::session::{Routing, Session};
 use crate::shard::limits::{
     CLIENTS_WEIGHED_PER_ROUND, MOVE_COOLDOWN_MS, MOVE_STALL_TIMEOUT, MOVE_TIMEOUT, TRANSIT_POLL,
@@ -298,6 +299,7 @@ impl Shard {
             tracks: _,
             disconnected: _,
             replica_handover: _,
+            upstream: _,
         } = connection.client;
         let moved = MovedClient {
             connection: detached,
@@ -330,6 +332,9 @@ impl Shard {
         let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now.steady_ms);
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.hold = moved.hold;
+        let has_stayed = id < self.failover.resignation.first_later_client;
+        let purpose = if has_stayed { Purpose::Primary } else { client.identity.purpose };
+        self.failover.set_purpose(&self.env, &mut client, purpose);
         self.client_memory.admit(&mut client);
         let input = Input { step: Default::default(), ..moved.input };
         self.clients.insert(Box::new(Connection { input, client }));
@@ -365,11 +370,12 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
         client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
     let is_pushed_to =
         client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
-    let waits = client.paused_by.has(PauseReason::PAUSE);
+    let waits = client.paused_by.has(PauseReason::PAUSE) || client.paused_by.has(PauseReason::SUCCESSOR);
     let ends = input.ended
         || client.disconnected
         || client.replica_handover.is_some()
         || client.output.overflow.is_some()
+        || client.paused_by.has(PauseReason::DISMISSED)
         || client.paused_by.has(PauseReason::ENDING);
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
 }

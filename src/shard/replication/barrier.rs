@@ -15,6 +15,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::ControlRequest;
 use crate::shard::data::repair_copy::copy_for_repair;
+use crate::shard::failover::resigning;
 use crate::shard::limits::BUSY_RETRY;
 use crate::shard::loading::install_repair;
 use crate::shard::mesh::tasks::{ask_control, on_all};
@@ -98,6 +99,9 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
         return; // the executor is stopping
     };
     tasks.spawn(async move {
+        if let BarrierWork::HoldWrites { why: WritePauseReason::Failover, hold: true } = work {
+            resigning::drain(&core).await;
+        }
         // An endless script must not prevent shutdown, so the shutdown barrier proceeds without the locks if a script
         // is busy. That is safe, because none of the script's writes is in the log.
         let locked = match work {

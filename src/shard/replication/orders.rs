@@ -17,7 +17,7 @@ use crate::shard::migration::MigrationOrder;
 use crate::shard::scripts::admin::start_adding_libraries;
 use crate::shard::server::{group_events, group_users};
 use crate::shard::transactions::blocking::record_wait_number;
-use crate::shard::{Env, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
+use crate::shard::{Env, PrimaryView, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
@@ -45,6 +45,10 @@ pub(crate) enum Order {
     /// The data commands that the group allows have changed. If `closes_clients` is true, the primary has lost its
     /// quorum or its epoch.
     GroupAccessChanged { closes_clients: bool },
+    /// The way to the group's primary has changed.
+    PrimaryView(PrimaryView),
+    /// This primary has resigned in favour of a successor, while it had its lease.
+    HandedOver,
     /// Another member serves, and this one has yet to give up the primary's role.
     EndDeposedScripts,
     /// A disk failure has started or stopped blocking writes.
@@ -158,6 +162,11 @@ impl Shard {
                 }
                 self.set_gates();
             }
+            Order::PrimaryView(view) => {
+                self.failover.set_view(view);
+                self.failover.maintain(&self.env, &mut self.clients, io);
+            }
+            Order::HandedOver => self.failover.resignation.is_orderly = self.env.leads_group(),
             Order::EndDeposedScripts => self.scripts.end_deposed_scripts(&self.env),
             Order::DiskTroubleChanged => self.set_gates(),
             Order::ObserveLatency { event, latency_ms } => {

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::observe::{logging, oom_score};
 use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
-use crate::session::client::{Client, PauseReason};
+use crate::session::client::Client;
 use crate::session::hold::Hold;
 use crate::shard::{Shard, ShardIo};
 
@@ -49,15 +49,13 @@ pub(crate) enum Loading {
 }
 
 impl Shard {
-    /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
+    /// Makes this shard a replica. Outside a group, blocked clients are redirected, or get an error and are closed.
     pub(crate) fn become_replica(&mut self, io: &mut ShardIo) {
-        if self.env.leads_group() && self.cluster.has_several_owners() && self.env.has_committed_all() {
-            // Cluster clients get MOVED, so a hand-over closes only those that may be owed an outdated reply.
-            self.close_clients_except(io, awaits_no_reply);
-        } else if self.env.leads_group() {
-            self.close_clients_of_primary(io);
-        }
-        if !self.env.role.is_replica() {
+        if self.env.leads_group() {
+            if !self.keep_clients_of_primary(io) {
+                self.close_clients_of_primary(io);
+            }
+        } else if !self.env.role.is_replica() {
             self.unblock_all(io);
         }
         self.data.log_for_export(false);
@@ -70,14 +68,9 @@ impl Shard {
     /// read stale data.
     pub(crate) fn close_clients_of_primary(&mut self, io: &mut ShardIo) {
         self.replication.first_current_client = self.env.shared.clients.next_id.load(Ordering::Relaxed);
-        self.close_clients_except(io, |client| client.replica_handover.is_some());
-    }
-
-    /// Closes all clients, except those that `may_stay` and have no output in the reply gate.
-    fn close_clients_except(&mut self, io: &mut ShardIo, may_stay: fn(&Client) -> bool) {
         let clients = self.clients.iter().map(|connection| &connection.client);
         let is_ungated = |client: &Client| client.output.withheld.is_none() && client.output.hold == Hold::NONE;
-        let closed = clients.filter(|client| !(may_stay(client) && is_ungated(client)));
+        let closed = clients.filter(|client| !(client.replica_handover.is_some() && is_ungated(client)));
         let sockets = closed.map(|client| client.socket).collect();
         self.close_after_released_output(io, sockets);
         self.data.reply_gate_mut().forget_waiting_clients();
@@ -124,6 +117,8 @@ impl Shard {
 
     pub(in crate::shard) fn set_role(&mut self, role: Role) {
         self.env.role = role;
+        self.failover.resignation.is_orderly = false;
+        self.failover.resignation.release(&self.env, &mut self.clients);
         if self.env.config.sentinel.is_none() {
             let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
@@ -139,8 +134,4 @@ impl Shard {
         // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.evictor().enforce_maxmemory();
     }
-}
-
-fn awaits_no_reply(client: &Client) -> bool {
-    client.output.replies.is_empty() && client.blocked.is_none() && !client.paused_by.has(PauseReason::WORKING)
 }

@@ -4,23 +4,31 @@ use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use crate::acl::member;
+use subtle::ConstantTimeEq;
+
+use crate::acl::{Users, member};
 use crate::commands::lookup::CommandId;
-use crate::commands::options::{int, member_address};
+use crate::commands::options::{database, int, member_address};
 use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::group::Change;
-use crate::resp::{Args, Out};
+use crate::net::Endpoints;
+use crate::resp::{Args, Out, Proto};
 use crate::runtime::Core;
 use crate::session::Routing;
 use crate::session::client::Client;
+use crate::session::upstream::Purpose;
+use crate::shard::clients::reserve::MAX_CLIENTS_ERROR;
 use crate::shard::control::{ControlRequest, GroupRequest};
+use crate::shard::failover::Failover;
 use crate::shard::limits::{VERIFIED_COLD_BYTES_PER_MS, VERIFY_TIMEOUT_MS};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
-use crate::shard::{Env, Shard, send_to_control};
+use crate::shard::{Env, Shard, is_refused_by_protected_mode, send_to_control};
 
 const NO_GROUP: Error = Error::text("ERR This node has no 'group' directive.");
 pub(crate) const NOT_THE_PRIMARY: &str = "TRYAGAIN This member is not the primary.";
+pub(super) const DELEGATED: Error = Error::text("NOPERM A forwarded session cannot use administrative commands.");
+const OTHER_GROUP: Error = Error::text("ERR This node belongs to another group.");
 pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
     "ERR REPLICAOF not allowed in a group, which elects its primary itself. Use FAILOVER to move the role, or GROUP \
      REMOVE to take this node out.",
@@ -60,7 +68,7 @@ pub(super) fn is_forward_request(config: &Config, client: &Client, args: &Args<'
 /// Checks that this node can take the client that another member forwards.
 pub(super) fn check_forward_request(env: &Env, client: &Client, args: &Args<'_>) -> Outcome {
     if env.config.group.as_ref().is_none_or(|line| line.name.as_bytes() != args.get(2)) {
-        Err(Error::text("ERR This node belongs to another group."))
+        Err(OTHER_GROUP)
     } else if client.routing.has(Routing::TLS) != env.config.replication_tls().is_some() {
         Err(Error::text("ERR The members differ in 'tls-replication'."))
     } else if !env.leads_group() {
@@ -68,6 +76,51 @@ pub(super) fn check_forward_request(env: &Env, client: &Client, args: &Args<'_>)
     } else {
         Ok(())
     }
+}
+
+/// Whether the command is `REPLCONF group-session NAME ADDRESS USER DIGEST DATABASE PROTOCOL touch|no-touch`, with which
+/// a former primary continues the session of one of its clients.
+pub(super) fn is_session_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
+    may_change_purpose(config, client) && args.len() == 9 && args.is(1, "group-session")
+}
+
+/// Replaces a member's session with that of its client. The user must be the same on both members, so that the client
+/// gains no right. The member gains none either, because it could take over the data anyway.
+pub(super) fn begin_session(
+    env: &Env,
+    users: &Users,
+    failover: &mut Failover,
+    client: &mut Client,
+    args: &Args<'_>,
+) -> Outcome {
+    check_link_request(env, client)?;
+    if env.config.group.as_ref().is_none_or(|line| line.name.as_bytes() != args.get(2)) {
+        return Err(OTHER_GROUP);
+    } else if !failover.is_gateway(env) {
+        return Err(Error::text(NOT_THE_PRIMARY));
+    } else if client.session.is_reserved() {
+        return Err(MAX_CLIENTS_ERROR);
+    }
+    // A client of a Unix socket has no address.
+    let peer = String::from_utf8_lossy(args.get(3)).parse().ok().or(client.identity.ends.peer);
+    let ends = Endpoints { peer, ..client.identity.ends };
+    let user = users
+        .get(args.get(4))
+        .filter(|user| user.is_enabled() && member::user_digest(user).as_bytes().ct_eq(args.get(5)).into())
+        .filter(|_| !is_refused_by_protected_mode(&env.config, users, &ends))
+        .ok_or(Error::text("NOPERM The user is disabled, or the members differ in its rules or in protected mode."))?;
+    client.session.database = database(env.config.databases as usize, args.get(6))?;
+    client.session.proto = if args.is(7, "3") { Proto::Resp3 } else { Proto::Resp2 };
+    client.session.no_touch = args.is(8, "no-touch");
+    client.session.log_in(user.clone());
+    client.identity.ends = ends;
+    client.identity.is_member = false;
+    client.identity.is_forwarded = true;
+    client.identity.is_delegated = true;
+    // WAIT must cover the client's writes on the former primary.
+    client.wrote = true;
+    failover.set_purpose(env, client, Purpose::Primary);
+    Ok(())
 }
 
 pub(super) async fn group(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {

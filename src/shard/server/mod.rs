@@ -55,7 +55,7 @@ use crate::acl::member::begins_login;
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
-use crate::commands::{Error, Handler};
+use crate::commands::{Error, Flags, Handler};
 use crate::commands::{Outcome, Server, introspect, modules};
 use crate::config::Config;
 use crate::observe::lolwut;
@@ -82,6 +82,9 @@ impl Shard {
                 introspect::write_help(container, &mut Writer::new(out, client.session.proto));
                 Ok(())
             });
+        }
+        if client.identity.is_delegated && self.env.commands.get(id).flags.has(Flags::ADMIN) {
+            return self.answer(client, id, args, |_, _, _| Err(group::DELEGATED));
         }
         if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
             return self.start_call(client, id, args, sentinel::command);
@@ -205,6 +208,12 @@ impl Shard {
                     Ok(()) => self.clients.hand_over(client, args, Default::default()),
                     refused => self.answer(client, id, args, |_, _, _| refused),
                 }
+            }
+            Server::ReplConf if group::is_session_request(&self.env.config, client, args) => {
+                self.answer(client, id, args, |shard, client, out| {
+                    group::begin_session(&shard.env, &shard.access.users, &mut shard.failover, client, args)?;
+                    session::ok(client, out)
+                })
             }
             Server::ReplConf => {
                 self.answer(client, id, args, |_, client, out| replication::replconf(client, args, out))

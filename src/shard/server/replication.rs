@@ -34,7 +34,8 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
 );
 
 /// Returns the replication status. A replica has no link to its primary while it loads its files or switches to another
-/// primary. It must still be reported as a replica, so a link that is down is filled in.
+/// primary. It must still be reported as a replica, so a link that is down is filled in. So is a
+/// primary without its quorum, which load balancers must not choose.
 pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
     let mut status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
@@ -45,7 +46,11 @@ pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
             down_since_s: -1,
             ..LinkStatus::default()
         };
-        status.link = call.here(|shard, _| shard.replication.primary(&shard.env).cloned()).map(down);
+        let primary = call.here(|shard, _| match shard.env.check_quorum() {
+            Ok(()) => shard.replication.primary(&shard.env).cloned(),
+            Err(_) => Some(PrimaryAddress::unknown()),
+        });
+        status.link = primary.map(down);
     }
     Ok(status)
 }

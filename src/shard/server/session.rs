@@ -116,7 +116,8 @@ pub(super) fn hello(
     client.identity.name = name.unwrap_or_else(|| std::mem::take(&mut client.identity.name));
     client.session.proto = proto.unwrap_or(client.session.proto);
     let config = authorizer.config();
-    let role = if config.replicaof.is_some() { "replica" } else { "master" };
+    let role =
+        if config.replicaof.is_some() || authorizer.env().check_quorum().is_err() { "replica" } else { "master" };
     write_hello(&mut Writer::new(out, client.session.proto), client.id, mode(config), role, &config.availability_zone);
     Ok(())
 }

@@ -57,6 +57,9 @@ impl Shard {
     /// Stops accepting connections, and stops the executor after this tick.
     pub(crate) fn stop_serving(&mut self, io: &mut ShardIo) {
         io.retain_listeners(|_, _| false);
+        if self.env.config.group.is_some() {
+            self.invalidator().invalidate_everything(|_| true);
+        }
         self.stop = true;
         io.tick_again();
     }

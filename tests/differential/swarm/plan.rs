@@ -34,6 +34,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_COPY_BYTES", 2000),
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
     ("MAX_ELEMENTS_PER_STEP", 1),
+    ("MAX_FORWARDED_COMMANDS", 1),
     ("MAX_IMMEDIATE_ELEMENTS", 1),
     ("MIN_CREDIT_BYTES", 256),
     ("MAX_IN_FLIGHT_BYTES", 500),

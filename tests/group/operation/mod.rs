@@ -7,6 +7,7 @@ mod divergence;
 mod events;
 mod flow;
 mod forming;
+mod forwarding;
 mod hand_over;
 mod impaired;
 mod json;

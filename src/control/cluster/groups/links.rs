@@ -18,14 +18,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use tracing::warn;
 
-use crate::acl::member::accepts_reply;
+use crate::acl::member::{accepts_reply, greeting};
 use crate::base::clock;
 use crate::base::transit::{self, Transit};
 use crate::cluster::Publication;
 use crate::cluster::groups::{GroupCluster, MAX_GROUPS, Message, SILENCE_MS};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::cluster::MAX_BUS_LINKS;
-use crate::control::group::{MAX_BUFFER_BYTES, describe_refusal, greeting, member_target};
+use crate::control::group::{MAX_BUFFER_BYTES, describe_refusal, member_target};
 use crate::net::{Links, Target};
 use crate::observe::cluster_groups::Traffic;
 use crate::resp::parser::MAX_BULK_BYTES;
@@ -170,7 +170,7 @@ impl NodeLinks {
             && let Some(node) = PrimaryAddress::of_member(address)
         {
             let socket = self.links.open(io, target(config, node));
-            let (greeting, replies) = greeting(config, "cluster-link", "to", recipient);
+            let (greeting, replies) = greeting(config, "cluster-link", &["to", recipient]);
             self.links.send(io, socket, &greeting);
             (link.socket, link.replies, link.dial_at_ms) = (Some(socket), replies, now_ms + REDIAL_MS);
             self.connections.insert(socket, Connection { dialled: Some(to.clone()), ..Connection::default() });

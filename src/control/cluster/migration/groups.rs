@@ -13,12 +13,12 @@
 use super::link::Link;
 use super::task::{Export, Import, Side, Task};
 use super::{GROUP_PURGE_TASK_ID, Migrations, Switch, send_migration_order};
+use crate::acl::member::greeting;
 use crate::cluster::groups::{CopyOrder, CopyProgress, GroupCluster};
 use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Timeouts};
 use crate::commands::Error;
 use crate::config::PrimaryAddress;
 use crate::control::cluster::GroupClusterSide;
-use crate::control::group::greeting;
 use crate::control::replication::frames::ACCEPTED;
 use crate::control::replication::primary::io::WaitRequester;
 use crate::control::replication::replica::io::ReplicaSide;
@@ -92,7 +92,7 @@ impl Migrations {
             io,
             address,
             &env.config,
-            greeting(&env.config, "cluster-copy", "for", &job.name),
+            greeting(&env.config, "cluster-copy", &["for", &job.name]),
         );
         // A group's primary always logs its writes.
         self.journal = Switch::On(0);

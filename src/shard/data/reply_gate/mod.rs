@@ -11,6 +11,7 @@
 //!   is a write. MONITOR shows requests, not their effects, and may show one before it has run on another shard.
 //! - A reply that reveals only durable keys does not wait for writes, unless its command reads more than its own keys.
 //! - A group's primary sends a reply that reveals data only if its lease ends after the reply was produced.
+//!   `shard/failover/resigning.rs` explains the exception for a hand-over.
 //! - A client's output leaves in order, and the reply to EXEC leaves only when the whole block has run.
 //! - A client with waiting output is in [`ReplyGate::waiting`] or in the flush list.
 //! - No output waits on a primary without a quorum. Its client is closed instead.

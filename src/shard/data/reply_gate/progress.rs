@@ -88,6 +88,10 @@ impl Env {
             && (release.at_us == 0 || release.at_us < self.shared.progress.lease_until_us.load(Ordering::SeqCst))
     }
 
+    pub(in crate::shard) fn has_lease(&self) -> bool {
+        clock::lease_us() < self.shared.progress.lease_until_us.load(Ordering::SeqCst)
+    }
+
     /// Returns whether all numbered batches are durable. At a barrier they have every write that output can reveal.
     pub(in crate::shard) fn has_committed_all(&self) -> bool {
         self.shared.sequencer.next() <= self.durable_below()

@@ -125,6 +125,10 @@ impl Authorizer<'_> {
         &self.access.users
     }
 
+    pub(crate) fn env(&self) -> &Env {
+        self.env
+    }
+
     pub(crate) fn config(&self) -> &Config {
         &self.env.config
     }

@@ -76,7 +76,7 @@ impl Shard {
             large_replies: self.client_memory.large_replies.any(),
             tier: tier::get().is_some(),
             locks: !self.transactions.lock_table().is_idle(),
-            guarded: self.env.may_refuse_commands(),
+            guarded: self.env.may_refuse_commands() || self.failover.resignation.is_draining(),
             lacks_room: self.gates.lacks_room,
             writers_wait: self.gates.writers_wait,
             moving: self.slot_moves.is_on(),

@@ -17,6 +17,7 @@
 //! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `cluster/route.rs` |
 //! | the cluster role is changing, or the bus lags | waits | `cluster/checks.rs` |
 //! | slots are about to move between shards | waits | this file |
+//! | a group's former primary, for a client of the primary | waits, is forwarded or closed | `failover/mod.rs` |
 //! | a replica, for a client with CAPA redirect | REDIRECT; waits during FAILOVER | `redirect.rs` |
 //! | a member without a quorum, or that has not caught up | NOQUORUM, MASTERDOWN | `node_state.rs` |
 //! | a write that the disk cannot take | MISCONF | `node_state.rs` |
@@ -169,6 +170,12 @@ impl Shard {
         } else {
             CombinedFlags::default()
         };
+        if guarded | paused
+            && self.env.config.group.is_some()
+            && let Some(step) = self.lead_to_primary(io, client, request, traits)
+        {
+            return step;
+        }
         // A script without flags does not declare whether it writes.
         let may_write = command.group == Group::Scripting && traits.may_propagate();
         if self.gates.guarded

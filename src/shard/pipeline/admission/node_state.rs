@@ -145,6 +145,22 @@ impl Env {
         !self.leads_group() && matches!(self.shared.group_access(), Access::NotCaughtUp | Access::NoQuorum)
     }
 
+    /// Returns whether this is a group's primary, and has its quorum.
+    pub(crate) fn serves_as_primary(&self) -> bool {
+        self.leads_group() && self.shared.group_access() != Access::NoQuorum
+    }
+
+    /// Returns whether this member answers NOQUORUM to commands with the flags in `traits`.
+    pub(crate) fn lacks_quorum_for(&self, traits: CombinedFlags) -> bool {
+        let writes = traits.flags().has(Flags::WRITE) || traits.may_propagate() && self.leads_group();
+        match self.shared.group_access() {
+            _ if self.loading == Loading::Blocking => false,
+            Access::NoQuorum => writes || traits.flags().has(Flags::READONLY),
+            Access::NoQuorumForWrites => writes,
+            Access::Open | Access::NotCaughtUp => false,
+        }
+    }
+
     /// Fails with NOQUORUM on a group's primary that has lost its quorum.
     pub(crate) fn check_quorum(&self) -> Outcome {
         if self.leads_group() && self.shared.group_access() == Access::NoQuorum {

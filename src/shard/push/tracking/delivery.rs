@@ -76,6 +76,11 @@ impl Invalidator<'_> {
         }
     }
 
+    /// Empties a client's cache, if it has tracking on.
+    pub(crate) fn invalidate_cache_of(&mut self, client: &mut Client) {
+        self.invalidate_or_redirect(client, Place::Last, Value::Anything);
+    }
+
     /// Finishes a tracking client's command: sends invalidations for its own writes after the reply, and clears CLIENT
     /// CACHING.
     #[cold]

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
 
-pub(crate) use output::send_missed_invalidations;
+pub(crate) use output::{send_missed_invalidations, write_last_invalidation};
 
 use self::departures::Departures;
 use crate::base::memory;

@@ -23,6 +23,16 @@ pub(crate) fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, cl
     push_invalidation(env, clients, client, Place::Last, Value::Anything);
 }
 
+/// Ends the output of a tracking client that is being closed with an invalidation of all keys. Some clients serve from
+/// their cache without noticing a close.
+pub(crate) fn write_last_invalidation(client: &Client, out: &mut Out) {
+    if client.session.proto == Proto::Resp3 && client.tracking.as_ref().is_some_and(|own| own.redirect.is_none()) {
+        let mut out = Writer::new(out, Proto::Resp3);
+        out.raw(RESP3_HEAD);
+        out.null();
+    }
+}
+
 /// Writes an invalidation in a form that the client understands. Writes nothing if there is no such form.
 pub(super) fn push_invalidation(
     env: &Env,

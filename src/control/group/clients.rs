@@ -1,0 +1,50 @@
+//! Informs the shards where to lead the clients of the primary (`shard/failover/`), and delays an exit for them.
+
+use std::mem::replace;
+
+use crate::base::clock;
+use crate::control::order_all;
+use crate::group::Orders;
+use crate::observe::group::GroupStatus;
+use crate::shard::limits::{EXIT_FORWARDING_MS, FORWARDING_MS};
+use crate::shard::orders::Order;
+use crate::shard::{PrimaryView, ShardIo, Window};
+
+/// How long an exit waits for the replies to the last forwarded commands.
+const LAST_REPLIES_MS: u64 = 200;
+
+#[derive(Default)]
+pub(super) struct ClientFeed {
+    published: PrimaryView,
+    /// The number of shards that have it.
+    shards: usize,
+    has_handed_over: bool,
+}
+
+impl ClientFeed {
+    pub(super) fn publish(&mut self, io: &mut ShardIo, orders: &Orders, status: &GroupStatus, is_exiting: bool) {
+        let now_ms = clock::steady_ms();
+        let mut window = self.published.window;
+        let has_just_handed_over =
+            !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
+        if has_just_handed_over {
+            window = Window { began_ms: now_ms, end_ms: now_ms + FORWARDING_MS };
+        }
+        if is_exiting {
+            window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
+        }
+        let view = PrimaryView { primary: status.primary.clone(), gateways: status.gateways.clone(), window };
+        if replace(&mut self.shards, io.shards()) != io.shards() || view != self.published {
+            order_all(io, || Order::PrimaryView(view.clone()));
+            self.published = view;
+        }
+        if has_just_handed_over {
+            order_all(io, || Order::HandedOver);
+        }
+    }
+
+    /// Whether clients may still need this member to reach its successor.
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.published.primary.is_some() && clock::steady_ms() < self.published.window.deadline_ms() + LAST_REPLIES_MS
+    }
+}

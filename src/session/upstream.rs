@@ -1,0 +1,73 @@
+//! What a group's member knows of a client that needs the primary. `shard/failover/` acts on it.
+
+use std::collections::VecDeque;
+
+use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS};
+use crate::base::swarm::threshold;
+use crate::commands::lookup::CommandId;
+use crate::resp::framing::Framer;
+use crate::resp::write_command;
+use crate::runtime::SocketId;
+
+/// Which node a client has come for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    ThisNode,
+    /// It connected while it could have mistaken this member for the primary, and has not written since.
+    Unknown,
+    Primary,
+}
+
+/// What becomes of a reply from the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owed {
+    Deliver,
+    /// The client has had its reply, or wants none.
+    Discard,
+    /// The command was a DISCARD in place of EXEC. The client gets the null of a changed key.
+    NullArray,
+}
+
+pub(crate) struct Link {
+    pub socket: SocketId,
+    pub member: String,
+    /// The number of replies to the greeting that are still to come. No command is sent before the last one.
+    pub greeting_replies: usize,
+}
+
+/// A client's session on the successor of its primary.
+#[derive(Default)]
+pub(crate) struct Upstream {
+    /// `None` until a primary serves.
+    pub link: Option<Link>,
+    pub unsent: Vec<u8>,
+    pub owed: VecDeque<Owed>,
+    /// The bytes of the commands since `owed` was last empty.
+    request_bytes: usize,
+    /// A partly received reply. A push must not get into the middle of it.
+    pub input: Vec<u8>,
+    pub framer: Framer,
+    pub in_multi: bool,
+    /// Whether the client has watched keys on this node, of which the primary knows nothing.
+    pub has_broken_watch: bool,
+    /// The commands of the SCAN family that have begun an iteration on the primary.
+    pub scans: Vec<CommandId>,
+}
+
+impl Upstream {
+    pub(crate) fn push(&mut self, words: &[&[u8]], owed: Owed) {
+        if self.owed.is_empty() {
+            self.request_bytes = 0;
+        }
+        let before = self.unsent.len();
+        write_command(&mut self.unsent, words.len(), words.iter().copied());
+        self.request_bytes += self.unsent.len() - before;
+        self.owed.push_back(owed);
+    }
+
+    /// Whether further commands must wait for the replies.
+    pub(crate) fn is_full(&self) -> bool {
+        self.owed.len() >= threshold!(MAX_FORWARDED_COMMANDS)
+            || !self.owed.is_empty() && self.request_bytes >= MAX_FORWARDED_BYTES
+    }
+}

@@ -1,0 +1,199 @@
+//! The links of forwarded clients to the primary: one per client.
+//!
+//! The member logs in as for its other links, and asks for the client's session with `REPLCONF group-session`
+//! (`shard/server/group.rs`).
+//!
+//! Invariants
+//! - No command is sent before the primary has accepted the session, because it would run with the member's rights.
+//! - If a link fails, its client is closed. An unanswered command may have run.
+//! - A link is not read while its client does not read.
+
+use std::time::{Duration, Instant};
+
+use hashbrown::HashMap;
+use tracing::{debug, warn};
+
+use super::Failover;
+use crate::acl::member::{accepts_reply, greeting, user_digest};
+use crate::base::transit;
+use crate::config::PrimaryAddress;
+use crate::net::{Links, Target};
+use crate::resp::{Proto, Writer};
+use crate::runtime::{Event, SocketId};
+use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::table::ClientTable;
+use crate::session::upstream::{Link, Owed, Upstream};
+use crate::shard::limits::INPUT_POLL;
+use crate::shard::{Env, Shard, ShardIo};
+
+/// The event token of the DNS resolver's descriptor.
+const RESOLVER_TOKEN: u32 = 4;
+
+pub(crate) struct ClientLinks {
+    net: Links,
+    /// The client of each link.
+    clients: HashMap<SocketId, SocketId>,
+    /// The start of the last window in which a refusal was logged.
+    warned_ms: u64,
+}
+
+impl Default for ClientLinks {
+    fn default() -> ClientLinks {
+        ClientLinks { net: Links::new(RESOLVER_TOKEN), clients: HashMap::new(), warned_ms: 0 }
+    }
+}
+
+impl ClientLinks {
+    #[inline]
+    pub(crate) fn owns(&self, event: &Event<'_>) -> bool {
+        matches!(event, Event::Readable { token: RESOLVER_TOKEN })
+            || !self.clients.is_empty() && event.socket().is_some_and(|socket| self.clients.contains_key(&socket))
+    }
+
+    pub(super) fn check_timeouts(&mut self, io: &mut ShardIo) {
+        self.net.check_timeouts(io, Instant::now());
+    }
+
+    fn open(&mut self, env: &Env, io: &mut ShardIo, client: &Client, member: &str) -> Option<Link> {
+        let PrimaryAddress { host, port } = PrimaryAddress::of_member(member)?;
+        let user = client.session.user()?;
+        let session: [&str; 6] = [
+            &client.address(),
+            user.name(),
+            &user_digest(user),
+            &client.session.database.to_string(),
+            if client.session.proto == Proto::Resp3 { "3" } else { "2" },
+            if client.session.no_touch { "no-touch" } else { "touch" },
+        ];
+        let (greeting, greeting_replies) = greeting(&env.config, "group-session", &session);
+        let target = Target {
+            host,
+            port,
+            from: env.config.bind_source_addr.parse().ok(),
+            keepalive: Duration::from_secs(env.config.tcp_keepalive.into()),
+            // `Upstream::is_full` is the limit.
+            max_unsent_bytes: usize::MAX,
+            tls: env.config.replication_tls(),
+        };
+        let socket = self.net.open(io, target);
+        self.net.send(io, socket, &greeting);
+        self.clients.insert(socket, client.socket);
+        Some(Link { socket, member: member.to_owned(), greeting_replies })
+    }
+
+    /// Closes the link of a client that is being removed.
+    #[inline]
+    pub(crate) fn close(&mut self, io: &mut ShardIo, client: &mut Client) {
+        if let Some(link) = client.upstream.take().and_then(|upstream| upstream.link) {
+            self.clients.remove(&link.socket);
+            self.net.close(io, link.socket);
+        }
+    }
+}
+
+impl Failover {
+    /// Opens a forwarded client's link, or sends its commands. Returns false if the client cannot reach the primary.
+    pub(super) fn advance_link(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+        let is_in_time = env.now.steady_ms < self.view.window.deadline_ms();
+        let Some(upstream) = &mut client.upstream else { return true };
+        let Some(link) = &upstream.link else {
+            let link = self.view.primary.as_ref().and_then(|primary| self.links.open(env, io, client, primary));
+            if let Some(upstream) = &mut client.upstream {
+                upstream.link = link;
+            }
+            return is_in_time && !self.view.gateways.is_empty();
+        };
+        if !self.view.gateways.contains(&link.member) {
+            return false;
+        }
+        if link.greeting_replies > 0 {
+            return is_in_time;
+        }
+        self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
+        if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
+            io.stop_receiving(link.socket);
+            io.wake_within(INPUT_POLL);
+            self.mark_due(client.socket);
+        } else {
+            io.start_receiving(link.socket);
+        }
+        true
+    }
+}
+
+/// Passes the complete replies in a link's input to its client. The error is the reason for closing both.
+fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstream) -> Result<(), String> {
+    const UNEXPECTED: &str = "an unexpected reply";
+    let proto = client.session.proto;
+    let mut at = 0;
+    while let Some(length) = upstream.framer.next(&upstream.input[at..]).map_err(|_| UNEXPECTED)? {
+        let reply = &upstream.input[at..at + length];
+        at += length;
+        if let Some(link) = upstream.link.as_mut().filter(|link| link.greeting_replies > 0) {
+            let line = reply.trim_ascii_end().escape_ascii().to_string();
+            if !accepts_reply(&line, link.greeting_replies) {
+                return Err(line);
+            }
+            link.greeting_replies -= 1;
+            continue;
+        }
+        match upstream.owed.pop_front().ok_or(UNEXPECTED)? {
+            Owed::Deliver => clients.write(client, |out| Writer::new(out, proto).raw(reply)),
+            Owed::Discard => {}
+            Owed::NullArray if reply == b"+OK\r\n" => clients.write(client, |out| Writer::new(out, proto).null_array()),
+            Owed::NullArray => return Err(UNEXPECTED.into()),
+        }
+    }
+    if at > 0 {
+        upstream.input = upstream.input[at..].to_vec();
+    }
+    Ok(())
+}
+
+impl Shard {
+    #[cold]
+    pub(in crate::shard) fn on_client_link_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
+        let links = &mut self.failover.links;
+        let socket = event.socket().and_then(|link| links.clients.get(&link).copied());
+        let received = links.net.receive(io, event);
+        let Some(socket) = socket else { return };
+        self.failover.mark_due(socket);
+        let Some((_, received)) = received else { return };
+        let outcome = self.with_connection(socket, |shard, connection| shard.on_replies(connection, received?));
+        if let Some(Err(reason)) = outcome {
+            let began_ms = self.failover.view.window.began_ms;
+            if reason.starts_with('-') && std::mem::replace(&mut self.failover.links.warned_ms, began_ms) != began_ms {
+                warn!("Group: clients are closed, because the new primary refuses their sessions: {reason}");
+            }
+            debug!("The link of a forwarded client has ended: {reason}");
+            self.close_after_released_output(io, vec![socket]);
+        }
+    }
+
+    fn on_replies(&mut self, Connection { client, .. }: &mut Connection, data: &[u8]) -> Result<(), String> {
+        let Some(mut upstream) = client.upstream.take() else { return Ok(()) };
+        let owed_before = upstream.owed.len();
+        let bytes = upstream.input.len() + data.len();
+        // The buffer doubles, and is copied to the client's output.
+        if bytes > upstream.input.capacity() && !transit::may_extend_reply(3 * bytes) {
+            client.upstream = Some(upstream);
+            return Err("no memory for a reply".into());
+        }
+        upstream.input.extend_from_slice(data);
+        let outcome = deliver(&mut self.clients, client, &mut upstream);
+        let owed = upstream.owed.len();
+        client.upstream = Some(upstream);
+        if owed == owed_before {
+            return outcome;
+        }
+        client.traffic.active_ms = self.env.now.steady_ms;
+        // Neither node tracks these reads, so the client must not keep their results.
+        self.invalidator().invalidate_cache_of(client);
+        self.clients.mark_for_flush(client);
+        if owed == 0 {
+            self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
+            self.clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
+        }
+        outcome
+    }
+}

@@ -1,0 +1,237 @@
+//! Leads the clients of a group's member to the primary, when that is or becomes another member.
+//!
+//! A close is the only signal that every client understands, but it fails the commands in flight. So:
+//!
+//! | a client that came for the primary | |
+//! |---|---|
+//! | while this primary resigns | Its commands wait (`resigning.rs`). |
+//! | within the [`Window`] after a hand-over | They go to the successor (`routing.rs`, `links.rs`). A cluster answers MOVED. |
+//! | on any other member that does not serve as the primary | It is closed. |
+//!
+//! Invariants
+//! - A command is sent to the successor only if it has not run here, and at most once.
+//! - A client that the primary has served never reads this member's data as a replica, except to finish a scan.
+
+mod links;
+pub(super) mod resigning;
+mod routing;
+
+use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, SUBSCRIBER_GRACE_MS};
+use super::pipeline::{Request, Step};
+use super::{Env, Shard, ShardIo};
+use crate::commands::Flags;
+use crate::commands::traits::CombinedFlags;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::table::ClientTable;
+use crate::session::upstream::Purpose;
+
+/// The time after this member's last hand-over in which it forwards, on the steady clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Window {
+    pub began_ms: u64,
+    /// From this time on, idle clients are closed.
+    pub end_ms: u64,
+}
+
+impl Window {
+    /// Returns the time from which no further command is forwarded.
+    pub(crate) fn deadline_ms(self) -> u64 {
+        if self.end_ms == 0 { 0 } else { self.end_ms + FORWARDING_GRACE_MS }
+    }
+}
+
+/// What the control executor knows about the way to the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PrimaryView {
+    /// The serving primary.
+    pub primary: Option<String>,
+    /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
+    pub gateways: Vec<String>,
+    pub window: Window,
+}
+
+#[derive(Default)]
+pub(crate) struct Failover {
+    view: PrimaryView,
+    pub resignation: resigning::Resignation,
+    pub links: links::ClientLinks,
+    /// Whether the periodic check may find a client to close.
+    needs_check: bool,
+    /// The clients whose link needs attention at the end of the tick, or that may be ready to be closed.
+    due: Vec<SocketId>,
+}
+
+impl Failover {
+    pub(super) fn set_view(&mut self, view: PrimaryView) {
+        self.view = view;
+        self.needs_check = true;
+    }
+
+    /// Whether this member has just handed over, so that clients may still mistake it for the primary.
+    pub(super) fn has_just_handed_over(&self, env: &Env) -> bool {
+        !env.leads_group() && env.now.steady_ms < self.view.window.end_ms
+    }
+
+    /// Whether a new client can reach the primary through this member.
+    pub(super) fn is_gateway(&self, env: &Env) -> bool {
+        env.leads_group() || self.has_just_handed_over(env) && !env.config.cluster_enabled
+    }
+
+    /// Records which node a client has come for. Cluster clients follow redirections instead.
+    pub(super) fn set_purpose(&mut self, env: &Env, client: &mut Client, purpose: Purpose) {
+        if purpose != Purpose::ThisNode && !env.config.cluster_enabled {
+            client.identity.purpose = purpose;
+            self.needs_check |= !env.serves_as_primary();
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_due_clients(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    fn mark_due(&mut self, socket: SocketId) {
+        if self.due.last() != Some(&socket) {
+            self.due.push(socket);
+        }
+    }
+
+    /// Closes a client after the replies that it is owed. Its further commands do not run.
+    fn dismiss(&mut self, client: &mut Client) -> Step {
+        client.paused_by.add(PauseReason::DISMISSED);
+        self.mark_due(client.socket);
+        self.needs_check = true;
+        Step::Wait
+    }
+
+    /// Returns whether a client that needs another member should be closed now.
+    fn is_time_to_leave(&self, now_ms: u64, Connection { input, client }: &Connection) -> bool {
+        let window = self.view.window;
+        let is_idle = input.is_empty()
+            && !client.paused_by.any()
+            && !is_owed_reply(client)
+            && !client.upstream.as_ref().map_or(client.session.modes.in_multi, |upstream| upstream.in_multi)
+            && now_ms >= client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS;
+        // A replica delivers published messages, but not all keyspace events, and the primary does not count them.
+        let misses_events = client.subscribed
+            && client.upstream.is_none()
+            && client.identity.connected_ms <= window.began_ms
+            && self.view.primary.is_some();
+        let end_ms = if misses_events { window.began_ms + SUBSCRIBER_GRACE_MS } else { window.end_ms };
+        now_ms >= client.identity.connected_ms + MIN_CONNECTION_MS
+            && now_ms >= if is_idle { end_ms } else { window.deadline_ms() }
+    }
+
+    /// Dismisses the clients whose time is up, and schedules a check of all links. Call it periodically.
+    pub(super) fn maintain(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
+        self.resignation.release(env, clients);
+        if !self.needs_check {
+            return;
+        }
+        self.links.check_timeouts(io);
+        // Until the group has settled, a client of unknown purpose may yet subscribe.
+        self.needs_check = self.view.primary.is_none() || self.has_just_handed_over(env);
+        for connection in clients.iter_mut() {
+            let client = &connection.client;
+            let needs_primary = match client.identity.purpose {
+                Purpose::ThisNode => false,
+                Purpose::Unknown => client.subscribed,
+                Purpose::Primary => client.replica_handover.is_none(),
+            };
+            let is_leaving = client.upstream.is_some() || client.paused_by.has(PauseReason::DISMISSED);
+            if is_leaving || needs_primary && !env.serves_as_primary() {
+                self.needs_check = true;
+                self.mark_due(client.socket);
+                if self.is_time_to_leave(env.now.steady_ms, connection) {
+                    self.dismiss(&mut connection.client);
+                }
+            }
+        }
+    }
+}
+
+fn is_owed_reply(client: &Client) -> bool {
+    !client.output.replies.is_empty() || client.paused_by.has(PauseReason::WORKING) || client.awaits_upstream()
+}
+
+impl Shard {
+    fn follows_primary(&self) -> bool {
+        self.replication.primary(&self.env).is_some_and(|primary| !primary.is_unknown())
+    }
+
+    /// Returns which node a client that connects to the ordinary port now has come for.
+    pub(in crate::shard) fn purpose_of_new_client(&self) -> Purpose {
+        if self.env.config.group.is_none() || self.follows_primary() && !self.failover.has_just_handed_over(&self.env) {
+            Purpose::ThisNode
+        } else if self.env.serves_as_primary() {
+            Purpose::Primary
+        } else {
+            Purpose::Unknown
+        }
+    }
+
+    /// Holds or forwards a command on a group's member, or closes its client. Returns `None` if the usual checks decide.
+    pub(in crate::shard) fn lead_to_primary(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        request: &Request<'_>,
+        traits: CombinedFlags,
+    ) -> Option<Step> {
+        if client.session.modes.from_primary || client.upstream.is_some() {
+            return None;
+        }
+        let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
+        let checks_watch = request.id == self.dispatch.exec_id && !client.block.watched.is_empty();
+        if !uses_data && !checks_watch && !routing::needs_primary(request.command) {
+            return None;
+        }
+        if self.env.serves_as_primary() {
+            return self.failover.resignation.hold(&self.env, &self.pauses, client);
+        }
+        if self.env.config.cluster_enabled {
+            return self.answer_wait_after_hand_over(client, request);
+        }
+        let is_misled =
+            client.identity.purpose == Purpose::Unknown && traits.may_propagate() && !client.identity.follows_redirects;
+        // Without a quorum here, other members may have a primary, which the client looks for only after a close.
+        if is_misled || self.env.lacks_quorum_for(traits) {
+            self.failover.set_purpose(&self.env, client, Purpose::Primary);
+        }
+        if client.identity.purpose != Purpose::Primary || self.env.leads_group() {
+            return None;
+        }
+        let view = &self.failover.view;
+        let forwards = self.env.now.steady_ms < view.window.deadline_ms() && !view.gateways.is_empty();
+        if !client.output.replies.is_empty() {
+            Some(Step::after_earlier_commands(client))
+        } else if forwards && self.begin_forwarding(io, client) {
+            // The next attempt is routed like the commands after it.
+            self.clients.yield_turn(client);
+            Some(Step::Wait)
+        } else if self.env.check_node_state(traits, false).is_err()
+            && (self.env.lacks_quorum_for(traits) || !self.follows_primary())
+        {
+            None
+        } else {
+            Some(self.failover.dismiss(client))
+        }
+    }
+
+    /// Sends the tick's forwarded commands, and closes the dismissed clients that have all their replies.
+    #[cold]
+    pub(in crate::shard) fn end_failover_tick(&mut self, io: &mut ShardIo) {
+        let mut due = std::mem::take(&mut self.failover.due);
+        due.sort_unstable_by_key(|socket| socket.index);
+        due.dedup();
+        due.retain(|socket| {
+            let Some(Connection { client, .. }) = self.clients.get_mut(*socket) else { return false };
+            let has_link = self.failover.advance_link(&self.env, io, client);
+            !has_link || client.paused_by.has(PauseReason::DISMISSED) && !is_owed_reply(client)
+        });
+        if !due.is_empty() {
+            self.close_after_released_output(io, due);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! What the clients of a primary see when it hands over, stops, or loses its majority.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use super::{assert_refused, make_primary, on_primary, start};
+use crate::common::conn::encode;
+use crate::common::{Conn, Reply, wait_until};
+use crate::support::{DURABLE, Group};
+
+/// Connects to the primary, and runs commands that are separated by semicolons.
+fn session(group: &Group, lines: &str) -> Conn {
+    let mut conn = group[group.primary()].conn();
+    for line in lines.split("; ") {
+        conn.ok(line);
+    }
+    conn
+}
+
+/// Moves the role to the next member. Returns the old primary and the new one.
+fn hand_over(group: &Group) -> (usize, usize) {
+    let old = group.settle();
+    let new = (old + 1) % 3;
+    make_primary(group, new);
+    (old, new)
+}
+
+fn texts(reply: Reply) -> Vec<String> {
+    reply.items().iter().map(Reply::text_or_nil).collect()
+}
+
+#[test]
+fn busy_clients_get_every_reply_through_hand_overs() {
+    let group = start(&[("shards", "3"), ("shards-balance", "no")]);
+    for round in 0..3 {
+        let is_over = &AtomicBool::new(false);
+        thread::scope(|scope| {
+            for client in 0..6 {
+                let mut conn = session(&group, "SELECT 2");
+                scope.spawn(move || {
+                    let key = format!("{round}:{client}");
+                    let batch =
+                        format!("INCR {key}\r\nECHO x\r\nMULTI\r\nCOPY {key} {key}b REPLACE\r\nEXEC\r\nGET {key}b\r\n");
+                    for count in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                        if client == 0 {
+                            assert!(conn.cmd("GET missing").is_nil());
+                            continue;
+                        }
+                        conn.send_raw(batch.as_bytes()).unwrap();
+                        let replies = [(); 6].map(|()| conn.read().unwrap());
+                        assert_eq!((replies[0].int(), replies[5].text()), (count, count.to_string()), "{replies:?}");
+                    }
+                });
+            }
+            hand_over(&group);
+            is_over.store(true, Ordering::Relaxed);
+        });
+    }
+}
+
+#[test]
+fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
+    let group = start(&[]);
+    let mut plain = session(&group, "HELLO 3; SELECT 1; HSET hash a 1; EVAL return(7) 0");
+    let sha = plain.ok("EVAL return(redis.sha1hex(ARGV[1])) 0 return(7)").text();
+    let mut queued = session(&group, "MULTI; SET queued a");
+    let mut watcher = session(&group, "WATCH watched");
+    let mut idle = session(&group, "PING");
+    let (old, _) = hand_over(&group);
+    let mut reader = group[old].conn();
+
+    assert_eq!(plain.ok("HGETALL hash").get("a").unwrap().text(), "1");
+    assert_eq!(plain.ok(&format!("EVALSHA {sha} 0")).int(), 7);
+    assert_eq!(plain.ok("ROLE").items()[0].text(), "slave");
+    assert!(plain.ok("WAIT 1 0").int() >= 1);
+    plain.send_raw(b"CLIENT REPLY SKIP\r\nINCR muted\r\n").unwrap();
+    assert_eq!(plain.ok("INCR muted").int(), 2);
+    queued.ok("GET queued");
+    assert_eq!(texts(queued.ok("EXEC")), ["OK", "a"]);
+    for is_broken in [true, false] {
+        for line in ["WATCH watched", "MULTI", "INCR watched"] {
+            watcher.ok(line);
+        }
+        assert_eq!(watcher.ok("EXEC").is_nil(), is_broken);
+    }
+    // A client that dials the old address again, and ends its input before the reply.
+    let mut late = group[old].conn();
+    late.send(&["INCR", "watched"]).unwrap();
+    late.finish_writing();
+    assert_eq!(late.read_to_end().unwrap(), b":2\r\n");
+
+    assert!(plain.closed() && idle.closed());
+    assert_eq!(reader.ok("GET watched").text(), "2");
+    assert_refused(&group[old], "INCR watched", "READONLY");
+}
+
+#[test]
+fn blocked_commands_continue_on_the_successor() {
+    let group = start(&[]);
+    let lines = ["BLPOP list 0", "BLMPOP 100 1 other LEFT", "XREAD BLOCK 100000 STREAMS stream $", "BLPOP left 0"];
+    let [mut list, mut other, mut stream, leaving] = lines.map(|line| {
+        let mut conn = session(&group, "PING");
+        conn.send(&Vec::from_iter(line.split(' '))).unwrap();
+        conn
+    });
+    group.wait_for_field(group.primary(), "blocked_clients", "4");
+    hand_over(&group);
+    let (_, new) = hand_over(&group);
+    group.wait_for_field(new, "blocked_clients", "4");
+    drop(leaving);
+    group.wait_for_field(new, "blocked_clients", "3");
+    session(&group, "RPUSH list a; RPUSH other b; XADD stream * f v");
+    assert_eq!(texts(list.read().unwrap()), ["list", "a"]);
+    assert_eq!(other.read().unwrap().items()[0].text(), "other");
+    assert_eq!(stream.read().unwrap().items().len(), 1);
+}
+
+#[test]
+fn a_forwarded_client_may_write_a_whole_pipeline_before_it_reads() {
+    let group = start(&[]);
+    let mut conn = session(&group, "SETRANGE large 299999 x");
+    hand_over(&group);
+    let pair = [encode(&["GET", "large"]), encode(&["SET", "other", &"x".repeat(100_000)])].concat();
+    conn.send_raw(&pair.repeat(100)).unwrap();
+    for _ in 0..100 {
+        assert_eq!(conn.read().unwrap().bytes().len(), 300_000);
+        assert_eq!(conn.read().unwrap().text(), "OK");
+    }
+}
+
+#[test]
+fn a_forwarded_client_gains_no_right() {
+    let group = start(&[]);
+    for member in group.current() {
+        let keys = if member == group.primary() { "~own:*" } else { "~*" };
+        group[member].conn().ok("ACL SETUSER app on >pw ~own:* +@all -@admin");
+        group[member].conn().ok(&format!("ACL SETUSER differing on >pw {keys} +@all"));
+    }
+    let mut app = session(&group, "AUTH app pw");
+    let mut differing = session(&group, "AUTH differing pw");
+    let (_, new) = hand_over(&group);
+    app.ok("SET own:1 1");
+    for line in ["SET foreign 1", "EVAL return(redis.call(ARGV[1],ARGV[2])) 0 INCR foreign", "CONFIG GET dir"] {
+        assert!(app.cmd(line).is_error(), "{line}");
+    }
+    assert!(on_primary(&group, "CLIENT LIST").text().contains(&format!(" addr={} ", app.local_address())));
+    differing.send_raw(b"SET own:2 1\r\nSET foreign 1\r\n").unwrap();
+    assert!(differing.closed());
+    app.send_raw(b"AUTH differing pw\r\nSET foreign 1\r\n").unwrap();
+    assert!(app.closed());
+    assert_eq!(on_primary(&group, "DBSIZE").int(), 1);
+    assert_refused(&group[new], "REPLCONF group-session g 127.0.0.1:1 app 00 0 2 touch", "NOPERM");
+}
+
+#[test]
+fn a_cache_keeps_no_forwarded_read_and_is_emptied_before_the_close() {
+    let group = start(&[]);
+    let mut cache = session(&group, "HELLO 3; CLIENT TRACKING ON");
+    hand_over(&group);
+    cache.send(&["GET", "key"]).unwrap();
+    let expected = format!("_\r\n{}", ">2\r\n$10\r\ninvalidate\r\n_\r\n".repeat(2));
+    assert_eq!(String::from_utf8(cache.read_to_end().unwrap()).unwrap(), expected);
+}
+
+#[test]
+fn a_forwarded_client_is_closed_when_the_successor_freezes() {
+    let mut group = Group::start(3, &[("group-timeout", "1500")]);
+    let mut conn = session(&group, "PING");
+    let (_, new) = hand_over(&group);
+    conn.ok("SET key 1");
+    group[new].pause();
+    conn.send(&["GET", "key"]).unwrap();
+    assert!(conn.closed());
+    group[new].resume();
+}
+
+#[test]
+fn a_stopping_primary_forwards_before_it_exits() {
+    let mut group = start(&[]);
+    let old = group.primary();
+    let mut conn = session(&group, "PING");
+    group[old].server().signal(libc::SIGTERM);
+    let new = group.primary_among(&group.others(old));
+    conn.ok("SET key 1");
+    assert!(conn.closed() && group[old].wait_for_end().success());
+    assert_eq!(group[new].conn().ok("GET key").text(), "1");
+}
+
+#[test]
+fn a_primary_without_a_majority_neither_attracts_nor_keeps_clients() {
+    let mut group = Group::start(3, &[]);
+    let old = group.primary();
+    group.others(old).into_iter().for_each(|member| group[member].kill());
+    group.wait_for_field(old, "role", "slave");
+    wait_until("writes are refused", || group[old].log().contains("It closes its clients"));
+    let [mut monitor, mut writer] = [(); 2].map(|()| group[old].conn());
+    assert!(writer.cmd("SET key 1").text().starts_with("NOQUORUM"));
+    assert!(writer.closed());
+    assert_eq!(monitor.ok("ROLE").items()[0].text(), "slave");
+    assert_eq!(monitor.ok("HELLO 3").get("role").unwrap().text(), "replica");
+}
+
+#[test]
+fn a_writer_that_connected_in_an_outage_does_not_stay_on_a_replica() {
+    let mut group = start(&DURABLE);
+    super::kill_all(&mut group);
+    group[0].configure("replica-priority", "0");
+    group[0].start();
+    let [mut reader, mut writer, mut subscriber] = [(); 3].map(|()| group[0].conn());
+    subscriber.ok("SUBSCRIBE news");
+    assert!(subscriber.closed());
+    group.others(0).into_iter().for_each(|member| group[member].start());
+    group.primary_among(&[1, 2]);
+    group.settle();
+    // It may have been elected for its data. Then it forwards for a while, and closes all its earlier clients.
+    let has_led = group[0].log().contains("This primary resigns");
+    writer.send(&["SET", "key", "1"]).unwrap();
+    assert_eq!(writer.read_to_end().unwrap(), if has_led { &b"+OK\r\n"[..] } else { b"" });
+    assert!(has_led || reader.ok("GET key").is_nil());
+}
