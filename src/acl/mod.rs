@@ -25,6 +25,7 @@ mod rules;
 mod selector;
 mod user;
 mod users;
+pub(crate) mod utilities;
 
 pub use check::{Denial, Reason, Request};
 pub use rules::Compiler;

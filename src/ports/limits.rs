@@ -19,11 +19,11 @@ const _: () = assert!((MAX_ARGUMENT_BYTES as usize) < crate::resp::parser::LARGE
 pub(super) const MAX_ARGUMENTS: i64 = 256;
 /// The unsent output at which a client's commands wait.
 pub(super) const OUTPUT_PAUSE_BYTES: usize = 16 << 10;
-/// The unsent output at which a subscriber is closed.
+/// The unsent output at which a subscriber is closed, and at which COMMAND fails.
 pub const MAX_OUTPUT_BYTES: usize = 64 << 10;
-/// The most channels and patterns of a client. Redis's Sentinel has some 40 kinds of events.
+/// The most channels and patterns of a client, and the most prefixes. Redis's Sentinel has some 40 kinds of events.
 pub const MAX_SUBSCRIPTIONS: usize = 128;
-/// The longest channel, pattern or client name.
+/// The longest channel, pattern, prefix or client name.
 pub(super) const MAX_NAME_BYTES: usize = 256;
 /// How long a client that is not a subscriber may be idle.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);

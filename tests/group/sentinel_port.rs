@@ -79,19 +79,71 @@ fn every_member_describes_the_group_as_a_sentinel_would() {
 
 #[test]
 fn the_connection_commands_match_those_of_a_redis_sentinel() {
-    let mut group = Group::prepare(3, &[]);
-    group[0].start();
+    let group = Group::start(3, &[("group-timeout", "5000")]);
+    group.settle();
     let redis = Launch::redis().config("sentinel.conf", "").args(&["--sentinel"]).start();
     let lines = "PING; PING a; PING a b; GET a; AUTH a; AUTH a b; HELLO 4; CLIENT GETNAME; CLIENT SETNAME a; \
         CLIENT GETNAME; SENTINEL; SENTINEL nothing; SENTINEL master; SENTINEL master x; SENTINEL replicas x; \
         SENTINEL sentinels x; SENTINEL ckquorum x; SENTINEL get-master-addr-by-name x; UNSUBSCRIBE; SUBSCRIBE a; \
         PSUBSCRIBE *; PING; ROLE; UNSUBSCRIBE; PUNSUBSCRIBE *; PING";
+    let in_both_protocols = "CLIENT TRACKINGINFO; CLIENT CACHING YES; CLIENT TRACKING ON OPTIN; CLIENT CACHING YES; \
+        CLIENT TRACKINGINFO; PING; CLIENT TRACKINGINFO; CLIENT GETREDIR; CLIENT TRACKING ON BCAST; \
+        CLIENT TRACKING OFF; CLIENT TRACKING ON BCAST PREFIX a; CLIENT TRACKINGINFO; CLIENT TRACKING OFF; \
+        CLIENT GETREDIR; CLIENT NO-EVICT ON; CLIENT NO-EVICT x; CLIENT UNBLOCK 99; CLIENT UNPAUSE; CLIENT LIST ID 99; \
+        ACL WHOAMI; ACL GENPASS 0; COMMAND INFO get; SENTINEL pending-scripts; SENTINEL info-cache x";
     let (mut ours, mut theirs) = (sentinel(&group, 0), redis.conn());
     for line in lines.split(';') {
         assert_eq!(ours.cmd(line), theirs.cmd(line), "{line}");
     }
+    for hello in ["HELLO 2", "HELLO 3"] {
+        for conn in [&mut ours, &mut theirs] {
+            conn.ok(hello);
+            conn.send_raw(b"CLIENT REPLY OFF\r\nPING\r\nCLIENT REPLY ON\r\nCLIENT REPLY SKIP\r\nPING\r\n").unwrap();
+            assert_eq!(conn.read().unwrap(), ok());
+        }
+        for line in in_both_protocols.split(';') {
+            assert_eq!(ours.cmd(line), theirs.cmd(line), "{hello}: {line}");
+        }
+    }
     // The Sentinel of Redis 7.0 lacks QUIT.
     assert!(ours.cmd("QUIT") == ok() && ours.closed());
+}
+
+#[test]
+fn every_command_of_a_sentinel_is_answered_unless_it_administers() {
+    let refused = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|users \
+        client|kill client|pause publish shutdown sentinel|config sentinel|debug sentinel|flushconfig \
+        sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor sentinel|remove \
+        sentinel|reset sentinel|set sentinel|simulate-failure";
+    let group = Group::start(3, &[("group-timeout", "5000"), ("requirepass", "secret"), ("masterauth", "secret")]);
+    group.settle();
+    let redis = Launch::redis().config("sentinel.conf", "").args(&["--sentinel"]).start();
+    let mut bystander = sentinel(&group, 0);
+    let names = texts(&bystander.ok("COMMAND LIST"));
+    for name in texts(&redis.conn().ok("COMMAND LIST")) {
+        assert!(names.contains(&name), "{name}");
+    }
+    for name in &names {
+        let arity = bystander.ok(&format!("COMMAND INFO {name}")).items()[0].items()[1].int();
+        let mut words: Vec<&str> = name.split('|').collect();
+        words.resize(arity.unsigned_abs() as usize, "g");
+        for hello in ["HELLO 2", "HELLO 3"] {
+            let mut conn = sentinel(&group, 0);
+            conn.ok(hello);
+            let reply = conn.argv(&words);
+            let is_refused = reply.is_error() && reply.text().contains("of a group");
+            assert_eq!(is_refused, refused.split(' ').any(|known| known == name), "{name}: {reply:?}");
+        }
+    }
+
+    let mut conn = sentinel(&group, 0);
+    conn.ok("COMMAND DOCS");
+    assert_error(conn.cmd(&format!("COMMAND DOCS{}", " client".repeat(200))), "too long");
+    assert_eq!(conn.ok("CLIENT LIST").text().lines().count(), 1);
+    assert_eq!(conn.ok("CLIENT LIST USER unknown").text(), "");
+    conn.ok("AUTH secret");
+    conn.ok("RESET");
+    assert_error(conn.cmd("SENTINEL FAILOVER g"), "NOAUTH");
 }
 
 #[test]

@@ -1,24 +1,24 @@
 //! The commands of the Sentinel port.
 //!
-//! Discovery needs no login, because most clients send no password to a Sentinel even if the data nodes have one.
+//! Discovery needs no login, because most clients send no password to a Sentinel even if the data nodes have one. No
+//! command therefore shows or changes users or other connections.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::Session;
+use super::session::{Session, auth, client, hello, not_available, ping, subscribe, unsubscribe};
 use super::topology::Topology;
-use crate::acl::{self, DEFAULT_USER, Denial, Reason};
-use crate::commands::clients::{Hello, SetInfo, parse_name, write_hello};
-use crate::commands::identity::{Mode, reported_version};
-use crate::commands::lookup::Commands;
+use crate::acl::{self, DEFAULT_USER};
+use crate::commands::identity::reported_version;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::{Command, Error, Outcome, introspect};
 use crate::config::Config;
 use crate::ports::Env;
-use crate::ports::limits::{MAX_NAME_BYTES, MAX_SUBSCRIPTIONS};
+use crate::ports::limits::MAX_OUTPUT_BYTES;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::runtime::SocketId;
-use crate::shard::{NO_PASSWORD, NOAUTH, WRONGPASS, is_allowed_in_subscriber_mode, is_http, subscriber_mode_error};
+use crate::shard::{NOAUTH, is_allowed_in_subscriber_mode, is_http, subscriber_mode_error};
 
 const NO_SUCH_PRIMARY: Error = Error::text("ERR No such master with that name");
 const NOT_CONFIGURABLE: Error = Error::text(
@@ -39,7 +39,8 @@ const QUERIES: [&str; 8] = [
     "replicas",
     "slaves",
 ];
-const OTHER_SUBCOMMANDS: [&str; 5] = ["ckquorum", "failover", "help", "myid", "sentinels"];
+const OTHER_SUBCOMMANDS: [&str; 7] =
+    ["ckquorum", "failover", "help", "info-cache", "myid", "pending-scripts", "sentinels"];
 
 /// What follows a command.
 pub(super) enum Step {
@@ -85,10 +86,16 @@ impl Sentinel {
         may_wait: bool,
         output: &mut Out,
     ) -> Step {
-        self.run(env, session, args, may_wait, output).unwrap_or_else(|error| {
+        let start = output.end();
+        let step = self.run(env, session, args, may_wait, output).unwrap_or_else(|error| {
+            output.truncate(start);
             Writer::new(output, session.proto).error(error.message());
             Step::Done
-        })
+        });
+        if matches!(step, Step::Done | Step::Quit) && !session.end_command() {
+            output.truncate(start);
+        }
+        step
     }
 
     fn run(
@@ -113,15 +120,22 @@ impl Sentinel {
         if only_listens && !is_allowed_in_subscriber_mode(command) {
             return Err(subscriber_mode_error(name));
         }
+        if !name.starts_with("client|") {
+            session.end_caching();
+        }
         match name {
             "ping" => ping(args, only_listens, out)?,
             "hello" => hello(env, session, args, out)?,
             "auth" => auth(env, session, args).map(|()| out.ok())?,
-            "client|id" => out.int(session.id as i64),
-            "client|getname" if session.name.is_empty() => out.null(),
-            "client|getname" => out.bulk_str(&session.name),
-            "client|setname" => set_name(session, parse_name(args.get(2))?).map(|()| out.ok())?,
-            "client|setinfo" => SetInfo::parse(args.get(2), args.get(3)).map(|_| out.ok())?,
+            "reset" => {
+                session.reset();
+                out.simple("RESET");
+            }
+            "acl|help" | "client|help" | "command|help" => introspect::write_help(self.commands.container(id), out),
+            "acl|whoami" => out.bulk_str(session.user_name()),
+            "acl|cat" | "acl|genpass" => acl::utilities::execute(&self.commands, command.name, args, out)?,
+            _ if name.starts_with("client|") => client(env, session, name, args, out)?,
+            _ if name.starts_with("command") => self.introspect(id, args, Writer::new(output, session.proto))?,
             "subscribe" | "psubscribe" => subscribe(session, name, args, out)?,
             "unsubscribe" | "punsubscribe" => unsubscribe(session, name, args, out),
             "info" => out.verbatim(&self.info(env, args)),
@@ -133,13 +147,18 @@ impl Sentinel {
             }
             "sentinel|help" => write_help(self.commands.container(id), out),
             "sentinel|failover" => return self.check_failover(env, session, args).map(|()| Step::Ask),
-            _ if !name.starts_with("sentinel|") => {
-                return Err(Error::with(format!("ERR '{name}' is not available on the Sentinel port of a group.")));
-            }
+            _ if !name.starts_with("sentinel|") => return Err(not_available(name)),
             _ if may_wait && self.topology.is_changing() && QUERIES.contains(&command.name) => return Ok(Step::Wait),
             _ => self.describe(env, command.name, args, out)?,
         }
         Ok(Step::Done)
+    }
+
+    /// Runs COMMAND, whose reply can be a thousand times as long as the request.
+    fn introspect(&self, id: CommandId, args: &Args<'_>, out: Writer<'_>) -> Outcome {
+        let mut out = out.with_limit(MAX_OUTPUT_BYTES);
+        introspect::execute(&self.commands, id, args, &mut out)?;
+        out.room().map(drop).ok_or(Error::text("ERR The reply is too long for this port. Name fewer commands."))
     }
 
     fn describe(&self, env: &Env, subcommand: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
@@ -147,6 +166,11 @@ impl Sentinel {
         let is_own_group = args.opt(2) == Some(env.status.name.as_bytes());
         match subcommand {
             "myid" => out.bulk_str(&topology.own_id()),
+            "pending-scripts" => out.array(0),
+            "info-cache" if args.iter_from(2).any(|name| name == env.status.name.as_bytes()) => {
+                topology.write_info_cache(out)
+            }
+            "info-cache" => out.array(0),
             "masters" | "primaries" => {
                 out.array(1);
                 topology.write_primary(out);
@@ -212,98 +236,6 @@ impl Sentinel {
         }
         text
     }
-}
-
-fn ping(args: &Args<'_>, only_listens: bool, out: &mut Writer<'_>) -> Outcome {
-    match args.opt(1) {
-        _ if args.len() > 2 => return Err(Error::arity("ping")),
-        text if only_listens => {
-            out.array(2);
-            out.bulk_str("pong");
-            out.bulk(text.unwrap_or_default());
-        }
-        Some(text) => out.bulk(text),
-        None => out.simple("PONG"),
-    }
-    Ok(())
-}
-
-fn hello(env: &Env, session: &mut Session, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-    let Hello { proto, auth, name } = Hello::parse(args)?;
-    auth.map_or(Ok(()), |(user, password)| log_in(env, session, args, user, password))?;
-    name.map_or(Ok(()), |name| set_name(session, name))?;
-    session.proto = proto.unwrap_or(session.proto);
-    out.set_proto(session.proto);
-    write_hello(out, session.id, Mode::Sentinel, "master", "");
-    Ok(())
-}
-
-fn auth(env: &Env, session: &mut Session, args: &Args<'_>) -> Outcome {
-    match args.len() {
-        2 if env.users.default_user().takes_any_password() => Err(NO_PASSWORD),
-        2 => log_in(env, session, args, DEFAULT_USER.as_bytes(), args.get(1)),
-        3 => log_in(env, session, args, args.get(1), args.get(2)),
-        _ => Err(Error::Syntax),
-    }
-}
-
-fn log_in(env: &Env, session: &mut Session, args: &Args<'_>, user: &[u8], password: &[u8]) -> Outcome {
-    let Some(known) = env.users.authenticate(user, password) else {
-        session.log_denial(env, Denial::new(Reason::Auth, user, args.get(0)));
-        return Err(WRONGPASS);
-    };
-    session.user = Some(known.name().to_owned());
-    Ok(())
-}
-
-fn set_name(session: &mut Session, name: String) -> Outcome {
-    if name.len() > MAX_NAME_BYTES {
-        return Err(Error::with(format!("ERR A client name on this port has at most {MAX_NAME_BYTES} bytes.")));
-    }
-    session.name = name;
-    Ok(())
-}
-
-/// Runs SUBSCRIBE or PSUBSCRIBE, as `command` says.
-fn subscribe(session: &mut Session, command: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-    let is_new = |name: &&[u8]| !session.names(command).contains(*name);
-    let fresh = args.iter_from(1).filter(is_new).count();
-    if session.subscriptions() + fresh > MAX_SUBSCRIPTIONS || args.iter_from(1).any(|name| name.len() > MAX_NAME_BYTES)
-    {
-        return Err(Error::with(format!(
-            "ERR A client of this port has at most {MAX_SUBSCRIPTIONS} subscriptions of {MAX_NAME_BYTES} bytes each."
-        )));
-    }
-    for name in args.iter_from(1) {
-        session.names(command).insert(name.to_vec());
-        confirm(session, command, Some(name), out);
-    }
-    Ok(())
-}
-
-/// Runs UNSUBSCRIBE or PUNSUBSCRIBE, as `command` says.
-fn unsubscribe(session: &mut Session, command: &str, args: &Args<'_>, out: &mut Writer<'_>) {
-    let names: Vec<Vec<u8>> = match args.len() {
-        1 => session.names(command).iter().cloned().collect(),
-        _ => args.iter_from(1).map(<[u8]>::to_vec).collect(),
-    };
-    if names.is_empty() {
-        confirm(session, command, None, out);
-    }
-    for name in names {
-        session.names(command).remove(&name);
-        confirm(session, command, Some(&name), out);
-    }
-}
-
-fn confirm(session: &Session, command: &str, name: Option<&[u8]>, out: &mut Writer<'_>) {
-    out.push(3);
-    out.bulk_str(command);
-    match name {
-        Some(name) => out.bulk(name),
-        None => out.null(),
-    }
-    out.int(session.subscriptions() as i64);
 }
 
 /// Writes a Sentinel's help, without the subcommands and options that this port refuses.

@@ -1,12 +1,13 @@
 //! The Sentinel port: its connections, their input and output, and the delivery of events.
 //!
-//! `commands.rs` answers the commands, and `topology.rs` describes the group in a Sentinel's terms.
+//! `commands.rs` dispatches the commands, `session.rs` answers those about the connection, and `topology.rs` describes
+//! the group in a Sentinel's terms.
 
 mod commands;
+mod session;
 mod topology;
 
-use std::collections::{BTreeSet, HashMap};
-use std::net::SocketAddr;
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use super::limits::{
     QUERY_HOLD,
 };
 use super::{Env, PortIo};
-use crate::acl::{DEFAULT_USER, Denial, Reason};
+use crate::acl::{Denial, Reason};
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::net::{self, Endpoints, tls};
@@ -25,8 +26,8 @@ use crate::resp::{Out, Proto, Writer};
 use crate::runtime::{Event, SocketId};
 use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
 use crate::shard::{MAX_CLIENTS_ERROR_REPLY, PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode, user_named_by};
-use crate::types::glob::{self, Case};
 use commands::{Sentinel, Step};
+use session::Session;
 
 const REQUEST_LIMITS: Limits = Limits {
     max_bulk_bytes: MAX_ARGUMENT_BYTES,
@@ -34,34 +35,6 @@ const REQUEST_LIMITS: Limits = Limits {
     max_multibulk: MAX_ARGUMENTS,
     authenticated: true,
 };
-
-/// What commands know and change about a client.
-struct Session {
-    id: u64,
-    peer: SocketAddr,
-    name: String,
-    proto: Proto,
-    /// The user that the client has logged in as. Only SENTINEL FAILOVER needs one.
-    user: Option<String>,
-    channels: BTreeSet<Vec<u8>>,
-    patterns: BTreeSet<Vec<u8>>,
-}
-
-impl Session {
-    fn subscriptions(&self) -> usize {
-        self.channels.len() + self.patterns.len()
-    }
-
-    /// Returns the patterns or the channels, whichever `command` concerns.
-    fn names(&mut self, command: &str) -> &mut BTreeSet<Vec<u8>> {
-        if command.starts_with('p') { &mut self.patterns } else { &mut self.channels }
-    }
-
-    fn log_denial(&self, env: &Env, denial: Denial) {
-        let user = self.user.as_deref().unwrap_or(DEFAULT_USER);
-        env.exchange.log_denial(denial, format!("id={} addr={} name={} user={user}", self.id, self.peer, self.name));
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -171,22 +144,6 @@ impl Connection {
         }
     }
 
-    /// Writes an event once for each subscription that it matches.
-    fn notify(&mut self, channel: &str, message: &str) {
-        let Session { channels, patterns, proto, .. } = &self.session;
-        let mut out = Writer::new(&mut self.output, *proto);
-        let mut push = |head: &[&[u8]]| {
-            out.push(head.len() + 2);
-            head.iter().chain(&[channel.as_bytes(), message.as_bytes()]).for_each(|word| out.bulk(word));
-        };
-        if channels.contains(channel.as_bytes()) {
-            push(&[b"message"]);
-        }
-        for pattern in patterns.iter().filter(|pattern| glob::matches(pattern, channel.as_bytes(), Case::Sensitive)) {
-            push(&[b"pmessage", pattern]);
-        }
-    }
-
     fn has_timed_out(&self, now: Instant) -> bool {
         let idle = now.saturating_duration_since(self.active);
         match self.stage {
@@ -214,7 +171,7 @@ impl SentinelPort {
 
     pub(super) fn accept(&mut self, io: &mut PortIo, env: &Env, fd: OwnedFd) {
         // A connection without an address has been reset.
-        let Some(peer) = net::endpoints(&fd).peer else { return };
+        let Endpoints { peer: Some(peer), local: Some(local) } = net::endpoints(&fd) else { return };
         let context = env.config.replication_tls();
         if self.connections.len() >= env.config.maxclients as usize {
             // As on `tls-port`, no handshake is made just to report the error.
@@ -227,9 +184,8 @@ impl SentinelPort {
         net::prepare_tcp(&fd, env.keepalive());
         let socket = io.attach(fd.into());
         self.last_id += 1;
-        let (name, channels, patterns) = Default::default();
         let mut connection = Connection {
-            session: Session { id: self.last_id, peer, name, proto: Proto::Resp2, user: None, channels, patterns },
+            session: Session::new(self.last_id, peer, local, env.now),
             stage: Stage::Handshake,
             parser: Parser::default(),
             input: Vec::new(),
@@ -306,7 +262,8 @@ impl SentinelPort {
         if !events.is_empty() {
             self.retain(io, |io, socket, connection| {
                 if connection.stage != Stage::Ending {
-                    events.iter().for_each(|(channel, message)| connection.notify(channel, message));
+                    let out = &mut Writer::new(&mut connection.output, connection.session.proto);
+                    events.iter().for_each(|(channel, message)| connection.session.notify(channel, message, out));
                 }
                 connection.flush(io, socket)
             });
@@ -322,6 +279,7 @@ impl SentinelPort {
         let Some(connection) = self.connections.get_mut(&socket) else { return };
         let mut out = Writer::new(&mut connection.output, connection.session.proto);
         match verdict {
+            _ if !connection.session.end_command() => {}
             Ok(()) => out.ok(),
             Err(error) => out.error(error),
         }

@@ -204,6 +204,19 @@ impl Topology {
         }
     }
 
+    /// Writes the reply to SENTINEL INFO-CACHE. A member has no INFO of any node, like a Sentinel that has just started.
+    pub(super) fn write_info_cache(&self, out: &mut Writer<'_>) {
+        let nodes = 1 + self.replicas().count();
+        out.array(2);
+        out.bulk_str(&self.status.name);
+        out.array(nodes);
+        for _ in 0..nodes {
+            out.array(2);
+            out.int(0);
+            out.null();
+        }
+    }
+
     fn common_fields(&self, name: &str, address: PrimaryAddress, id: u64, flags: &str) -> Fields {
         let mut fields = vec![
             ("name", name.to_owned()),

@@ -10,12 +10,12 @@ use tracing::warn;
 
 use super::group_users;
 use super::sentinel::is_sentinel;
-use crate::acl::limits::{MAX_GENERATED_BITS, MAX_USERS};
+use crate::acl::limits::MAX_USERS;
+use crate::acl::utilities::{self, write_list};
 use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, absent, file};
-use crate::base::random::random_hex_digits;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
-use crate::commands::{Acl, Error, Outcome, clipped};
+use crate::commands::{Error, Outcome, clipped};
 use crate::config::Config;
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::runtime::Core;
@@ -28,7 +28,6 @@ use crate::shard::server::reconfigure;
 use crate::shard::{Env, Shard};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;
-const DEFAULT_GENERATED_BITS: i64 = 256;
 
 const NO_ACL_FILE_ERROR: Error = Error::text(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.",
@@ -64,15 +63,8 @@ fn query(env: &Env, users: &Users, client: &Client, name: &str, args: &Args<'_>,
         },
         ("users", _) => write_list(out, users.iter().map(User::name)),
         ("list", _) => write_list(out, users.iter().map(User::describe)),
-        ("cat", 2) => write_list(out, Acl::ALL.names()),
-        ("cat", 3) => {
-            let unknown = || Error::concat(&[b"ERR Unknown category '", clipped(args.get(2)), b"'"]);
-            let category = Acl::by_name(args.get(2)).ok_or_else(unknown)?;
-            write_list(out, env.commands.in_category(category).map(|id| env.commands.full_name(id)));
-        }
-        ("genpass", 2 | 3) => out.bulk_str(&generate_password(args.opt(2))?),
         ("dryrun", _) => dry_run(env, users, client, args, out)?,
-        _ => return Err(Error::subcommand_syntax(args)),
+        _ => utilities::execute(&env.commands, name, args, out)?,
     }
     Ok(())
 }
@@ -232,19 +224,4 @@ async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
         out
     });
     reply.await.ok_or(SHUTTING_DOWN)
-}
-
-fn generate_password(bits: Option<&[u8]>) -> Result<String, Error> {
-    match bits.map_or(Ok(DEFAULT_GENERATED_BITS), int)? {
-        bits @ 1..=MAX_GENERATED_BITS => Ok(random_hex_digits((bits as usize).div_ceil(4))),
-        _ => Err(Error::with(format!(
-            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {MAX_GENERATED_BITS}"
-        ))),
-    }
-}
-
-fn write_list(out: &mut Writer<'_>, items: impl Iterator<Item = impl AsRef<[u8]>>) {
-    let items: Vec<_> = items.collect();
-    out.array(items.len());
-    items.iter().for_each(|item| out.bulk(item.as_ref()));
 }
