@@ -11,6 +11,8 @@ pub(super) const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a query waits for the end of a failover. Clients often give a Sentinel half a second.
 pub(super) const QUERY_HOLD: Duration = Duration::from_millis(250);
+/// How much longer than `group-timeout` an election may last before the port sends its clients to other members.
+pub const ELECTION_MARGIN: Duration = Duration::from_secs(1);
 /// The longest request, and the unexecuted input at which receiving stops.
 pub const MAX_REQUEST_BYTES: usize = 16 << 10;
 /// The longest argument. It is too short for the parser to receive it separately.

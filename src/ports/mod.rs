@@ -146,8 +146,8 @@ impl Ports {
         if self.is_stale && status.primary.take().is_some() {
             status.state = GroupState::Electing;
         }
-        self.primary.on_status(io, &mut self.env);
         self.sentinel.on_status(io, &mut self.env);
+        self.primary.on_status(io, &mut self.env);
     }
 }
 

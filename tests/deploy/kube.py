@@ -17,6 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from group_writers import ErrorReply
+
 ADDRESS = "10.19.0.1"
 PODS, SERVICES = "10.20.0.0/16", "10.21.0.0/16"
 MACHINE = "machine"
@@ -44,7 +46,7 @@ def wait(what: str, condition: Callable[[], object]) -> None:
         try:
             if condition():
                 return
-        except (OSError, RuntimeError) as error:
+        except (OSError, RuntimeError, ErrorReply) as error:
             failure = error
         time.sleep(2)
     raise TimeoutError(f"waiting until {what}") from failure

@@ -579,7 +579,16 @@ fn groups() -> Table {
             ),
             "The connection is closed.",
         )
-        .row("Sentinel port: subscriptions or tracking prefixes of one client", ports::MAX_SUBSCRIPTIONS, "The command fails.")
+        .row(
+            "Sentinel port: subscriptions or tracking prefixes of one client",
+            ports::MAX_SUBSCRIPTIONS,
+            "The command fails.",
+        )
+        .row(
+            "Sentinel port: time that an election may last",
+            format!("`group-timeout` plus {} s", ports::ELECTION_MARGIN.as_secs()),
+            "Clients are sent to the next Sentinel.",
+        )
         .row(
             "primary port: time that a new connection waits for a primary",
             format!("`group-timeout` plus {} s", ports::PRIMARY_WAIT_MARGIN.as_secs()),

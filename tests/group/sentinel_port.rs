@@ -1,5 +1,6 @@
 //! `group-sentinel-port`: what Sentinel clients see of a group.
 
+use crate::common::conn::is_gone;
 use crate::common::{Conn, Launch, Reply, is_port_free, line_field, ok, pong, wait_until};
 use crate::support::Group;
 use redis::sentinel::{SentinelClient, SentinelServerType};
@@ -25,8 +26,14 @@ fn assert_error(reply: Reply, part: &str) {
 
 /// Returns the port of the primary that a Sentinel names.
 fn named_port(conn: &mut Conn) -> Option<u16> {
-    let reply = conn.ok("SENTINEL get-master-addr-by-name g");
-    (!reply.is_nil()).then(|| reply.items()[1].text().parse().unwrap())
+    let reply = conn.cmd("SENTINEL get-master-addr-by-name g");
+    assert!(!reply.is_nil(), "go-redis takes a null for a missing key");
+    (!reply.is_error()).then(|| reply.items()[1].text().parse().unwrap())
+}
+
+fn closes_on(mut conn: Conn, command: &[&str]) -> bool {
+    conn.send(command).unwrap();
+    conn.read().is_err_and(|error| is_gone(&error))
 }
 
 fn replica_flags(conn: &mut Conn, address: &str) -> Option<String> {
@@ -187,11 +194,14 @@ fn clients_follow_planned_and_unplanned_failovers() {
 }
 
 #[test]
-fn a_member_without_a_serving_primary_names_none() {
+fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     let group = Group::start_proxied(3, &[]);
     let old = group.settle();
     let (mut conn, mut subscriber) = (sentinel(&group, old), sentinel(&group, old));
     subscriber.ok("PSUBSCRIBE *");
+    let mut rueidis = sentinel(&group, old);
+    rueidis.ok("SUBSCRIBE +sentinel");
+    assert_eq!(named_port(&mut conn), Some(group[old].port));
     group.isolate(old);
     assert_eq!(next_event(&mut subscriber, "+odown").split(' ').next(), Some("master"));
     group.wait_for_field(old, "group_state", "no-quorum");
@@ -199,6 +209,23 @@ fn a_member_without_a_serving_primary_names_none() {
     assert_eq!(field(&conn.ok("SENTINEL master g"), "flags"), "s_down,o_down,master,disconnected");
     assert_error(conn.cmd("SENTINEL ckquorum g"), "NOQUORUM");
     assert_error(conn.cmd("SENTINEL failover g"), "NOGOODSLAVE");
+    assert_error(conn.cmd("SENTINEL get-master-addr-by-name g"), "NOQUORUM");
+    assert_error(conn.cmd("SENTINEL sentinels g"), "NOQUORUM");
+    assert!(conn.ok("SENTINEL get-master-addr-by-name other").is_nil());
+    assert!(field(&conn.ok("SENTINEL masters").items()[0], "flags").contains("o_down"));
+    assert!(conn.ok("INFO").text().contains("status=odown"));
+    assert!(conn.ok("INFO group").text().contains("group_state:no-quorum"));
+    assert!(closes_on(sentinel(&group, old), &["HELLO", "3"]) && closes_on(sentinel(&group, old), &["PING"]));
+    assert!(rueidis.closed());
+
+    let new = group.primary_among(&group.others(old));
+    group.network().heal();
+    let switch = format!("g 127.0.0.1 {} 127.0.0.1 {}", group[old].port, group[new].port);
+    assert_eq!(next_event(&mut subscriber, "+switch-master"), switch);
+    // This client got the old address, and subscribes only after the change.
+    conn.ok("PSUBSCRIBE *");
+    assert_eq!(next_event(&mut conn, "+switch-master"), switch);
+    sentinel(&group, old).ok("HELLO 3");
 }
 
 #[test]
@@ -209,6 +236,7 @@ fn a_stalled_primary_stops_naming_itself() {
     let mut sleeper = group[old].conn();
     sleeper.send(&["DEBUG", "SLEEP", "60"]).unwrap();
     wait_until("the port distrusts its status", || named_port(&mut conn).is_none());
+    wait_until("the port fails handshakes", || closes_on(sentinel(&group, old), &["HELLO", "3"]));
 }
 
 #[test]

@@ -124,6 +124,7 @@ impl Sentinel {
             session.end_caching();
         }
         match name {
+            _ if self.fails_handshake(session, name) => return Ok(Step::Quit),
             "ping" => ping(args, only_listens, out)?,
             "hello" => hello(env, session, args, out)?,
             "auth" => auth(env, session, args).map(|()| out.ok())?,
@@ -136,7 +137,13 @@ impl Sentinel {
             "acl|cat" | "acl|genpass" => acl::utilities::execute(&self.commands, command.name, args, out)?,
             _ if name.starts_with("client|") => client(env, session, name, args, out)?,
             _ if name.starts_with("command") => self.introspect(id, args, Writer::new(output, session.proto))?,
-            "subscribe" | "psubscribe" => subscribe(session, name, args, out)?,
+            "subscribe" | "psubscribe" => {
+                subscribe(session, name, args, out)?;
+                let missed = session.named_primary.take().and_then(|named| self.topology.missed_switch(&named));
+                if let Some((channel, message)) = missed {
+                    session.notify(channel, &message, out);
+                }
+            }
             "unsubscribe" | "punsubscribe" => unsubscribe(session, name, args, out),
             "info" => out.verbatim(&self.info(env, args)),
             "role" => {
@@ -149,9 +156,16 @@ impl Sentinel {
             "sentinel|failover" => return self.check_failover(env, session, args).map(|()| Step::Ask),
             _ if !name.starts_with("sentinel|") => return Err(not_available(name)),
             _ if may_wait && self.topology.is_changing() && QUERIES.contains(&command.name) => return Ok(Step::Wait),
-            _ => self.describe(env, command.name, args, out)?,
+            _ => self.describe(env, session, command.name, args, out)?,
         }
         Ok(Step::Done)
+    }
+
+    /// Whether a command closes the connection, so that the client tries its next Sentinel.
+    fn fails_handshake(&self, session: &Session, command: &str) -> bool {
+        // A script that starts the members in turn may wait for each one's PONG.
+        let is_handshake = command == "hello" || command == "ping" && self.topology.has_known_primary();
+        is_handshake && session.subscriptions() == 0 && self.topology.is_cut_off()
     }
 
     /// Runs COMMAND, whose reply can be a thousand times as long as the request.
@@ -161,7 +175,14 @@ impl Sentinel {
         out.room().map(drop).ok_or(Error::text("ERR The reply is too long for this port. Name fewer commands."))
     }
 
-    fn describe(&self, env: &Env, subcommand: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    fn describe(
+        &self,
+        env: &Env,
+        session: &mut Session,
+        subcommand: &str,
+        args: &Args<'_>,
+        out: &mut Writer<'_>,
+    ) -> Outcome {
         let topology = &self.topology;
         let is_own_group = args.opt(2) == Some(env.status.name.as_bytes());
         match subcommand {
@@ -176,12 +197,16 @@ impl Sentinel {
                 topology.write_primary(out);
             }
             "get-master-addr-by-name" | "get-primary-addr-by-name" if !is_own_group => out.null_array(),
-            "get-master-addr-by-name" | "get-primary-addr-by-name" => topology.write_primary_address(out),
+            "get-master-addr-by-name" | "get-primary-addr-by-name" => {
+                topology.write_primary_address(out)?;
+                session.named_primary = env.status.primary.clone().filter(|_| session.subscriptions() == 0);
+            }
             "master" | "primary" | "replicas" | "slaves" | "sentinels" | "ckquorum" if !is_own_group => {
                 return Err(NO_SUCH_PRIMARY);
             }
             "master" | "primary" => topology.write_primary(out),
             "replicas" | "slaves" => topology.write_replicas(out),
+            "sentinels" if topology.is_cut_off() => return Err(topology.no_primary_error()),
             "sentinels" => topology.write_sentinels(out),
             "ckquorum" => out.simple(&topology.check_quorum().map_err(Error::with)?),
             _ => return Err(NOT_CONFIGURABLE),
@@ -226,8 +251,12 @@ impl Sentinel {
             let names = [&*section.to_ascii_lowercase(), "all", "default", "everything"];
             args.len() == 1 || (1..args.len()).any(|index| names.iter().any(|name| args.is(index, name)))
         };
+        // `basalt --healthcheck` takes its reason from this field.
+        let cause =
+            self.topology.is_cut_off().then(|| ("Group", format!("group_state:{}\r\n", env.status.state.name())));
+        let sections = [("Server", server), ("Clients", clients), ("Sentinel", self.topology.info())];
         let mut text = String::new();
-        for (section, fields) in [("Server", server), ("Clients", clients), ("Sentinel", self.topology.info())] {
+        for (section, fields) in sections.into_iter().chain(cause) {
             if is_wanted(section) {
                 let gap = if text.is_empty() { "" } else { "\r\n" };
                 // Writing to a `String` cannot fail.

@@ -2,6 +2,15 @@
 //!
 //! `commands.rs` dispatches the commands, `session.rs` answers those about the connection, and `topology.rs` describes
 //! the group in a Sentinel's terms.
+//!
+//! A member that is cut off sends its clients to the next Sentinel. No single signal does that for all of them:
+//! - HELLO and PING close the connection. Lettuce moves on only after a failed handshake, and redis-py would pass an
+//!   error reply on to the application.
+//! - SENTINEL GET-MASTER-ADDR-BY-NAME fails. Jedis and Redisson would follow a stale address.
+//! - SENTINEL SENTINELS fails. Redisson would forget the members flagged as down, and node-redis would stay here.
+//! - SENTINEL MASTERS answers, with the flags that redis-py checks.
+//! - Subscribers stay, unless they need a close to move on. After a close Jedis sleeps for 5 s, and node-redis gives up
+//!   after 16 s, so both could miss the return of the majority.
 
 mod commands;
 mod session;
@@ -13,14 +22,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::limits::{
-    IDLE_TIMEOUT, MAX_ARGUMENT_BYTES, MAX_ARGUMENTS, MAX_OUTPUT_BYTES, MAX_REQUEST_BYTES, OUTPUT_PAUSE_BYTES,
-    QUERY_HOLD,
+    ELECTION_MARGIN, IDLE_TIMEOUT, MAX_ARGUMENT_BYTES, MAX_ARGUMENTS, MAX_OUTPUT_BYTES, MAX_REQUEST_BYTES,
+    OUTPUT_PAUSE_BYTES, QUERY_HOLD,
 };
 use super::{Env, PortIo};
 use crate::acl::{Denial, Reason};
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::net::{self, Endpoints, tls};
+use crate::observe::group::{GroupState, GroupStatus};
 use crate::resp::parser::{Limits, Parsed, Parser, ProtocolError};
 use crate::resp::{Out, Proto, Writer};
 use crate::runtime::{Event, SocketId};
@@ -157,12 +167,19 @@ pub(super) struct SentinelPort {
     sentinel: Sentinel,
     connections: HashMap<SocketId, Connection>,
     last_id: u64,
+    /// When the current election counts as failed.
+    election_deadline: Option<Instant>,
 }
 
 impl SentinelPort {
     /// `node_commands` are the commands that the users' rules refer to.
     pub(super) fn new(config: &Config, node_commands: Arc<Commands>) -> SentinelPort {
-        SentinelPort { sentinel: Sentinel::new(config, node_commands), connections: HashMap::new(), last_id: 0 }
+        SentinelPort {
+            sentinel: Sentinel::new(config, node_commands),
+            connections: HashMap::new(),
+            last_id: 0,
+            election_deadline: None,
+        }
     }
 
     pub(super) fn owns(&self, event: &Event<'_>) -> bool {
@@ -255,10 +272,29 @@ impl SentinelPort {
         }
     }
 
+    /// Returns the status to report. An overdue election counts as a lost majority, because a member that is stalled,
+    /// or cut off from the primary alone, stays `electing` while the others are served.
+    fn reported_status(&mut self, env: &mut Env) -> GroupStatus {
+        let mut status = env.status.clone();
+        if status.state != GroupState::Electing {
+            self.election_deadline = None;
+            return status;
+        }
+        let patience = Duration::from_millis(status.timeout_ms) + ELECTION_MARGIN;
+        let deadline = *self.election_deadline.get_or_insert(env.now + patience);
+        if env.now < deadline {
+            env.wake_at(deadline);
+        } else {
+            status.state = GroupState::NoQuorum;
+        }
+        status
+    }
+
     /// Publishes the events that a new status means, and answers the queries that have waited for it.
     pub(super) fn on_status(&mut self, io: &mut PortIo, env: &mut Env) {
         let was_changing = self.sentinel.topology.is_changing();
-        let events = self.sentinel.topology.update(&env.status);
+        let status = self.reported_status(env);
+        let events = self.sentinel.topology.update(&status);
         if !events.is_empty() {
             self.retain(io, |io, socket, connection| {
                 if connection.stage != Stage::Ending {
@@ -293,7 +329,14 @@ impl SentinelPort {
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
-        self.retain(io, |_, _, connection| !connection.has_timed_out(env.now));
+        if self.election_deadline.is_some() {
+            self.on_status(io, env);
+        }
+        let is_cut_off = self.sentinel.topology.is_cut_off();
+        self.retain(io, |_, _, connection| {
+            let is_stranded = is_cut_off && connection.session.relies_on_one_sentinel();
+            !is_stranded && !connection.has_timed_out(env.now)
+        });
         self.resume_held(io, env);
     }
 }

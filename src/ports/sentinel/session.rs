@@ -32,6 +32,8 @@ pub(super) struct Session {
     pub user: Option<String>,
     channels: BTreeSet<Vec<u8>>,
     patterns: BTreeSet<Vec<u8>>,
+    /// The primary whose address the client got last before it subscribed.
+    pub named_primary: Option<String>,
     /// The port has no keys, so these settings are only reported back.
     tracking: Option<Settings>,
     reply_mode: ReplyMode,
@@ -53,6 +55,7 @@ impl Session {
             user: None,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
+            named_primary: None,
             tracking: None,
             reply_mode: ReplyMode::On,
             skips_reply: false,
@@ -69,6 +72,12 @@ impl Session {
 
     pub(super) fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
+    }
+
+    /// Whether the client listens to one Sentinel at a time, and needs a close to choose another. rueidis does, and is
+    /// recognised by the channel on which it collects the alternatives.
+    pub(super) fn relies_on_one_sentinel(&self) -> bool {
+        self.channels.contains(b"+sentinel".as_slice())
     }
 
     /// Returns the patterns or the channels, whichever `command` concerns.

@@ -6,6 +6,7 @@
 //! - A replica that is unreachable, has not caught up or is leaving is flagged as down.
 //! - The fields are in Redis's order, because clients read some by position. Times that a group does not measure are 0.
 
+use crate::commands::{Error, Outcome};
 use crate::config::PrimaryAddress;
 use crate::observe::group::{GroupState, GroupStatus, MemberStatus};
 use crate::resp::Writer;
@@ -19,6 +20,8 @@ pub(super) struct Topology {
     status: GroupStatus,
     /// The address of the serving primary, or else of the last one. Empty if there has been none.
     primary: String,
+    /// The last epoch in which that primary served.
+    primary_epoch: u64,
     /// Whether the primary has been announced as down. A planned failover passes without that.
     is_primary_lost: bool,
 }
@@ -54,11 +57,12 @@ impl Topology {
     /// Takes a new status, and returns the events that it means.
     pub(super) fn update(&mut self, status: &GroupStatus) -> Vec<Event> {
         let primary = status.primary.clone().unwrap_or_else(|| self.primary.clone());
+        let primary_epoch = if status.primary.is_some() { status.epoch } else { self.primary_epoch };
         let is_gone = !status.members.iter().any(|member| member.address == primary && member.is_up);
         let is_primary_lost = status.primary.is_none()
             && !primary.is_empty()
             && (self.is_primary_lost || is_gone || status.state != GroupState::Electing);
-        let old = std::mem::replace(self, Topology { status: status.clone(), primary, is_primary_lost });
+        let old = std::mem::replace(self, Topology { status: status.clone(), primary, primary_epoch, is_primary_lost });
         if self.is_changing() {
             // No replica counts as caught up between two primaries, but each still has its data.
             for member in self.status.members.iter_mut().filter(|member| member.is_up) {
@@ -73,21 +77,33 @@ impl Topology {
     }
 
     fn primary_events(&self, old: &Topology) -> Vec<Event> {
-        let (name, address) = (&self.status.name, spaced(&self.primary));
-        let subject = format!("master {name} {address}");
         if old.primary != self.primary {
             // A member that has just started knows no earlier primary, but its subscribers may.
-            let before = spaced(if old.primary.is_empty() { &self.primary } else { &old.primary });
-            return vec![("+switch-master", format!("{name} {before} {address}"))];
+            return vec![self.switch_from(if old.primary.is_empty() { &self.primary } else { &old.primary })];
         }
-        match (old.is_primary_lost, self.is_primary_lost) {
+        let subject = format!("master {} {}", self.status.name, spaced(&self.primary));
+        let mut events = match (old.is_primary_lost, self.is_primary_lost) {
             (false, true) => {
                 let quorum = self.quorum();
                 vec![("+sdown", subject.clone()), ("+odown", format!("{subject} #quorum {quorum}/{quorum}"))]
             }
             (true, false) => vec![("-sdown", subject.clone()), ("-odown", subject)],
             (false, false) | (true, true) => Vec::new(),
+        };
+        if old.primary_epoch != self.primary_epoch {
+            // The same member serves again, but subscribers may have followed another one meanwhile.
+            events.push(self.switch_from(&self.primary));
         }
+        events
+    }
+
+    fn switch_from(&self, before: &str) -> Event {
+        ("+switch-master", format!("{} {} {}", self.status.name, spaced(before), spaced(&self.primary)))
+    }
+
+    /// Returns the event that a client has missed if it still takes `named` for the primary.
+    pub(super) fn missed_switch(&self, named: &str) -> Option<Event> {
+        (named != self.primary).then(|| self.switch_from(named))
     }
 
     fn add_member_events(&self, old: &Topology, events: &mut Vec<Event>) {
@@ -113,6 +129,29 @@ impl Topology {
     /// Whether another primary is about to serve.
     pub(super) fn is_changing(&self) -> bool {
         self.status.state == GroupState::Electing || self.status.awaits_successor && self.status.state.has_quorum()
+    }
+
+    /// Whether this member neither knows a serving primary nor expects one, so that clients must ask another member.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.status.primary.is_none() && !self.is_changing()
+    }
+
+    pub(super) fn has_known_primary(&self) -> bool {
+        !self.primary.is_empty()
+    }
+
+    /// Returns why no primary is named. The details in `problem` are not for clients without a login.
+    pub(super) fn no_primary_error(&self) -> Error {
+        let (code, cause) = match self.status.state {
+            GroupState::Forming => ("NOQUORUM", "This node has not joined its group yet"),
+            GroupState::Removed => ("NOQUORUM", "This node has been removed from its group"),
+            GroupState::NoQuorum => ("NOQUORUM", "This member reaches no primary that has a majority"),
+            // go-redis retries after this code.
+            GroupState::Electing | GroupState::Ok | GroupState::Impaired => {
+                ("MASTERDOWN", "The group is electing a primary")
+            }
+        };
+        Error::with(format!("{code} {cause}. See GROUP STATUS on the client port."))
     }
 
     fn member(&self, address: &str) -> Option<&MemberStatus> {
@@ -142,13 +181,14 @@ impl Topology {
 
     // Replies
 
-    pub(super) fn write_primary_address(&self, out: &mut Writer<'_>) {
-        let Some(PrimaryAddress { host, port }) = self.status.primary.as_deref().map(split) else {
-            return out.null_array();
-        };
+    /// Writes the serving primary's address. A null would mean an unknown group, and to go-redis a missing key.
+    pub(super) fn write_primary_address(&self, out: &mut Writer<'_>) -> Outcome {
+        let address = self.status.primary.as_deref().ok_or_else(|| self.no_primary_error())?;
+        let PrimaryAddress { host, port } = split(address);
         out.array(2);
         out.bulk_str(&host);
         out.bulk_int(port.into());
+        Ok(())
     }
 
     pub(super) fn write_primary(&self, out: &mut Writer<'_>) {
@@ -204,7 +244,7 @@ impl Topology {
         }
     }
 
-    /// Writes the reply to SENTINEL INFO-CACHE. A member has no INFO of any node, like a Sentinel that has just started.
+    /// Writes the reply to SENTINEL INFO-CACHE. A member has no INFO of any node, like a new Sentinel.
     pub(super) fn write_info_cache(&self, out: &mut Writer<'_>) {
         let nodes = 1 + self.replicas().count();
         out.array(2);
@@ -291,6 +331,17 @@ mod tests {
         assert!(events(topology, status(GroupState::Electing, None, &[])).is_empty() && topology.is_changing());
         let switched = events(topology, status(GroupState::Ok, Some("c:3"), &[]));
         assert_eq!(switched, ["+switch-master g b 2 c 3", "+slave slave b:2 b 2 @ g c 3"]);
+    }
+
+    #[test]
+    fn a_primary_that_returns_in_a_later_epoch_is_announced_again() {
+        let topology = &mut Topology::default();
+        for (epoch, is_announced) in [(1, true), (1, false), (3, true)] {
+            topology.update(&GroupStatus { epoch, ..status(GroupState::NoQuorum, None, &["b:2", "c:3"]) });
+            assert!(topology.is_cut_off());
+            let events = events(topology, GroupStatus { epoch, ..status(GroupState::Ok, Some("b:2"), &[]) });
+            assert_eq!(events.iter().any(|event| event == "+switch-master g b 2 b 2"), is_announced);
+        }
     }
 
     #[test]
