@@ -185,6 +185,8 @@ pub(crate) struct Identity {
 pub(crate) struct Traffic {
     pub last_command: Option<CommandId>,
     pub active_ms: u64,
+    /// When the client lost a shard channel or was refused one (`shard/cluster/stranded.rs`).
+    pub stranded_ms: Option<u64>,
     pub received_bytes: u64,
     pub sent_bytes: u64,
     pub commands: u64,

@@ -270,6 +270,8 @@ pub const BUSY_LOCKS: usize = 32;
 pub const MAX_PENDING_SCRIPTS: usize = 64 * 1024;
 /// Time limit for a client's TLS handshake, during which it counts towards `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
+/// How long a client in a cluster of groups has to react to a lost or refused shard channel before it is closed.
+pub const STRANDED_SUBSCRIBER_MS: u64 = 500;
 
 /// The connections kept beyond `maxclients`, for TLS handshakes and for members, which each open up to three at once.
 pub const RESERVED_CONNECTIONS: usize = 32;

@@ -618,6 +618,11 @@ fn group_cluster() -> Table {
             "The transfer is aborted, and the source serves again.",
         )
         .row(
+            "a connection without its shard channel, and without another use",
+            format!("{} ms", shard::STRANDED_SUBSCRIBER_MS),
+            "It is closed at the next check of idle clients.",
+        )
+        .row(
             "silence of a group's primary",
             format!("{} s", cluster::SILENCE_MS / 1000),
             "The group is shown as down, and a transfer that is still copying is aborted.",

@@ -9,6 +9,7 @@ use super::evicting::is_stalled;
 use crate::net;
 use crate::runtime::SocketId;
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
+use crate::shard::cluster::stranded;
 use crate::shard::data::tier;
 use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
 use crate::shard::mesh::backpressure;
@@ -88,6 +89,9 @@ impl Shard {
                 unfinished.push(client.socket);
             } else if tier::is_hindered_by(client, now_ms) {
                 stalled.push(client.socket);
+            }
+            if stranded::end_if_stranded(&self.env, client) {
+                to_check.push(client.socket);
             }
             // The time allowed above the soft output limit can run out without any event on the connection.
             if client.output.over_soft_limit.is_some() {

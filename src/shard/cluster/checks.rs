@@ -15,7 +15,7 @@
 use std::rc::Rc;
 
 use super::route::{Presence, Redirect, RoutingRequirements, ServeCondition, View, moves_keys};
-use super::{ClusterPart, is_bus_behind};
+use super::{ClusterPart, is_bus_behind, stranded};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Flags, Outcome, sort};
@@ -96,6 +96,10 @@ impl Shard {
         };
         let slot = demand.ok().and_then(|demand| demand.slot);
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
+            // Redisson leaves a moved channel on its old node, and waits for the confirmation before it subscribes again.
+            if slot.is_some() && command.name == "sunsubscribe" && self.cluster.topology().group.is_some() {
+                return None;
+            }
             let (traits, view) = (request.traits(&self.dispatch, &mut self.scripts, client), &self.cluster.view);
             if view.holds(slot, traits.flags().has(Flags::WRITE)) && !client.session.modes.in_block {
                 return Some(self.cluster.hold(client));
@@ -103,6 +107,9 @@ impl Shard {
             if let Err(redirect) =
                 demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {
+                if slot.is_some() && command.name == "ssubscribe" {
+                    stranded::note_missing_channel(&self.env, client);
+                }
                 let error = self.cluster.redirection(&self.env, redirect, client.routing);
                 return Some(self.reject_with_redirect(io, client, id, &error));
             }

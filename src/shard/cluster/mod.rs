@@ -16,6 +16,7 @@ pub(crate) mod migration;
 mod pubsub;
 mod removal;
 mod route;
+pub(super) mod stranded;
 
 use std::rc::Rc;
 use std::sync::Arc;

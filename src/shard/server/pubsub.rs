@@ -18,6 +18,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::runtime::Core;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
+use crate::shard::cluster::stranded;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{TaskCall, on_each};
 use crate::shard::pipeline::metrics::Metrics;
@@ -80,7 +81,10 @@ async fn subscribe(call: Rc<TaskCall>, id: CommandId, kind: Kind, names: Vec<Byt
     round_trip(&call.core).await;
     let check = call.slot_check(id);
     call.here(|shard, _| {
-        check(shard)?;
+        if let Err(refusal) = check(shard) {
+            shard.clients.with_client(call.socket, |_, client| stranded::note_missing_channel(&shard.env, client));
+            return Err(refusal);
+        }
         let confirmations = shard.clients.with_client(call.socket, |clients, client| {
             let mut out = Out::default();
             shard.pubsub.confirm(&shard.env, clients, client, kind, &names, &mut out);

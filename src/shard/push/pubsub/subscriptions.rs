@@ -9,6 +9,7 @@ use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::Env;
+use crate::shard::cluster::stranded;
 use crate::shard::limits::ANNOUNCEMENT_BYTES;
 
 impl PubSub {
@@ -88,6 +89,7 @@ impl PubSub {
                     write_confirmation(&mut writer, kind, Change::Left, Some(name), counts);
                     push_message(env, clients, client, &out);
                     client.subscribed = counts.total() > 0;
+                    stranded::note_missing_channel(env, client);
                 });
             }
         }

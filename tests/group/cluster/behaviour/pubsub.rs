@@ -52,9 +52,9 @@ fn each_message_arrives_once_and_after_the_commit_of_the_writes_before_it() {
     WAYS.iter().for_each(|_| assert_next(&mut everywhere, "TEXT"));
 
     cluster.move_slots(0, 1, SLOT_B);
-    for conn in &mut in_shard {
+    for (conn, member) in in_shard.iter_mut().zip(members(&cluster)) {
         assert_eq!(conn.read().unwrap().items()[0].text(), "sunsubscribe");
-        assert_eq!(conn.cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
+        assert_eq!(member.conn().cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
     }
     assert_silent(&mut everywhere);
 }
@@ -122,4 +122,25 @@ fn a_removed_group_invalidates_missing_keys_and_sends_its_subscribers_away() {
     cluster.ask_until_ok(1, "CLUSTER GROUPS LEAVE");
     assert!(subscribers.into_iter().all(|mut conn| conn.closed()));
     assert!(nodes[0].conn().cmd("PSUBSCRIBE *").text().starts_with("CLUSTERDOWN"));
+}
+
+#[test]
+fn a_subscriber_without_its_shard_channel_is_closed_unless_it_has_another_use() {
+    let cluster = start(&[("shards", "2")]);
+    let nodes = [primary(&cluster[0]), replica(&cluster[0])];
+    let mut pure = [after(nodes[0], "HELLO 3; SSUBSCRIBE b; PING"), after(nodes[1], "SSUBSCRIBE b")];
+    let mut shared = ["SSUBSCRIBE c", "SUBSCRIBE c", "GET c", "CLIENT TRACKING ON; PING"]
+        .map(|lines| after(nodes[0], &format!("HELLO 3; SSUBSCRIBE b; {lines}")));
+    cluster.move_slots(0, 1, SLOT_B);
+    for conn in pure.iter_mut().chain(&mut shared) {
+        assert_eq!(conn.read().unwrap().items()[0].text(), "sunsubscribe");
+    }
+    assert!(pure.iter_mut().all(Conn::closed));
+    for mut returning in nodes.map(Member::conn) {
+        assert_eq!(returning.cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
+        assert!(returning.closed());
+    }
+    for conn in &mut shared {
+        assert_eq!(conn.ok("SUNSUBSCRIBE b").items()[0].text(), "sunsubscribe");
+    }
 }
