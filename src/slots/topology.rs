@@ -36,7 +36,7 @@ pub struct GroupRouting {
     pub held: SlotSet,
     /// No command may begin on these slots.
     pub closed: SlotSet,
-    /// Whether the group has left its cluster, or has been forgotten.
+    /// Whether the group has left its cluster or has been forgotten, and published messages no longer reach it.
     pub has_left: bool,
 }
 

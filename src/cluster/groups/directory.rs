@@ -27,6 +27,8 @@ pub(super) struct Entry {
     pub is_down: bool,
     /// When the group last showed that it has a serving primary.
     alive_ms: u64,
+    /// Whether a heartbeat or a later summary has followed the first summary, which may be of a group that is long gone.
+    has_shown_life: bool,
     /// The digest in the primary's last heartbeat.
     digest: Option<u64>,
     pub offsets: Vec<u64>,
@@ -84,6 +86,13 @@ impl Directory {
         self.entries.values().filter(|entry| self.is_active(&entry.summary))
     }
 
+    /// Iterates over the groups that have left, but still have a serving primary.
+    pub(super) fn lingering(&self) -> impl Iterator<Item = &Entry> {
+        self.entries
+            .values()
+            .filter(|entry| entry.summary.assignment.has_left && entry.has_shown_life && !entry.is_down)
+    }
+
     fn is_active(&self, summary: &Summary) -> bool {
         !summary.assignment.has_left && !self.is_forgotten(summary.group())
     }
@@ -111,9 +120,11 @@ impl Directory {
         let term = |Stamp { generation, epoch, .. }| (generation, epoch);
         let of_same_primary = old.as_ref().filter(|old| term(old.summary.stamp) == term(summary.stamp));
         let inventory = of_same_primary.map(|old| old.inventory).unwrap_or_default();
+        let has_shown_life = old.is_some();
         let offsets = old.map(|old| old.offsets).unwrap_or_default();
         self.digest ^= hash(summary.stamp);
-        let entry = Entry { summary, is_down: false, alive_ms: self.now_ms, digest: None, offsets, inventory };
+        let entry =
+            Entry { summary, is_down: false, alive_ms: self.now_ms, has_shown_life, digest: None, offsets, inventory };
         self.entries.insert(entry.summary.group(), entry);
         self.forgotten = self.summaries().flat_map(|summary| &summary.assignment.forgotten).copied().collect();
         if self.entries.len() > MAX_ENTRIES
@@ -139,6 +150,7 @@ impl Directory {
         inventory: Inventory,
     ) {
         if let Some(entry) = self.entries.get_mut(&group).filter(|entry| entry.summary.primary == from) {
+            entry.has_shown_life = true;
             (entry.alive_ms, entry.digest, entry.offsets, entry.inventory) =
                 (self.now_ms, Some(digest), offsets, inventory);
         }

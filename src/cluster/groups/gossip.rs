@@ -3,6 +3,9 @@
 //! A primary sends its summary to every node when it changes, and a heartbeat once per second. A replica sends
 //! heartbeats only within its group. A node whose directory differs from a heartbeat's digest exchanges the later
 //! summaries with the sender. That repairs lost messages, and carries news around a broken link.
+//!
+//! A group that has left gets gossip and published messages for as long as it sends heartbeats, because some clients stay
+//! on its nodes until they stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -146,11 +149,21 @@ impl GroupCluster {
         })
     }
 
-    /// Returns the addresses of the other members, and with `everywhere` those of all other groups too.
+    /// Returns the addresses of the other members, and with `everywhere` those of all other groups too, including the
+    /// lingering ones.
     pub(crate) fn audience(&self, everywhere: bool) -> BTreeSet<&String> {
         let own = self.outline.iter().flat_map(|outline| &outline.members).map(|member| &member.address);
-        let others = self.others().take_while(|_| everywhere).flat_map(|entry| entry.summary.addresses());
+        let lingering = self.directory.lingering().filter(|entry| entry.summary.group() != self.group_id());
+        let others =
+            self.others().chain(lingering).take_while(|_| everywhere).flat_map(|entry| entry.summary.addresses());
         own.chain(others).filter(|address| **address != self.address).collect()
+    }
+
+    /// Whether this node is outside its cluster, and cannot count on its published messages. A group that sends it no
+    /// heartbeats sends no messages either, as is the case with an earlier release.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.directory.is_forgotten(self.group_id())
+            || self.assignment().has_left && self.others().any(|entry| entry.is_down)
     }
 
     fn broadcast(&mut self, everywhere: bool, body: &Body) {

@@ -162,7 +162,8 @@ impl GroupCluster {
     }
 
     pub(super) fn on_part_request(&mut self, from: String, wanted: Wanted, offset: u64) {
-        if self.leads() && self.sharing.requests.len() < MAX_GROUPS && self.audience(true).contains(&from) {
+        let is_in_cluster = self.others().any(|entry| entry.summary.addresses().any(|address| *address == from));
+        if self.leads() && self.sharing.requests.len() < MAX_GROUPS && is_in_cluster {
             self.sharing.requests.push((from, wanted, offset));
         }
     }

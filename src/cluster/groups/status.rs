@@ -29,7 +29,7 @@ impl GroupCluster {
         }
     }
 
-    /// A group outside the cluster gets no heartbeats, so it cannot tell.
+    /// A group outside the cluster may get no heartbeats, so it cannot tell.
     pub(super) fn is_down(&self, entry: &Entry) -> bool {
         entry.is_down && self.is_in_cluster()
     }

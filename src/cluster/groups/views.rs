@@ -80,7 +80,7 @@ impl GroupCluster {
             is_down: routing.is_group_down,
             held: (&routing.held).into(),
             closed: (&routing.closed).into(),
-            has_left: self.assignment().cluster != 0 && !self.is_in_cluster(),
+            has_left: self.is_abandoned(),
         };
         Topology { is_down: false, group: Some(group), ..table.views(config, &Stats::default(), &[]).topology() }
     }

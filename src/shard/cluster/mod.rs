@@ -64,7 +64,7 @@ impl ClusterPart {
         self.topology().owners.windows(2).any(|pair| pair[0] != pair[1])
     }
 
-    /// Whether the node's group is no longer in its cluster, so that published messages do not reach it.
+    /// Whether the node's group is no longer in its cluster, and published messages do not reach it.
     pub(super) fn has_left(&self) -> bool {
         self.topology().group.as_ref().is_some_and(|group| group.has_left)
     }

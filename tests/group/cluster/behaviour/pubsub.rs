@@ -106,10 +106,10 @@ fn publishers_wait_for_their_own_group_and_not_for_a_stuck_node() {
 }
 
 #[test]
-fn a_removed_group_invalidates_missing_keys_and_sends_its_subscribers_away() {
-    let cluster = start(&[("shards", "2")]);
+fn a_removed_group_invalidates_missing_keys_and_keeps_its_subscribers_while_messages_reach_it() {
+    let mut cluster = start(&[("shards", "2")]);
     let nodes = [primary(&cluster[1]), replica(&cluster[1])];
-    let (caches, subscribers) =
+    let (caches, mut subscribers) =
         (subscribe(&nodes, "HELLO 3; READONLY; CLIENT TRACKING ON; GET a"), subscribe(&nodes, "SUBSCRIBE b"));
     let by_prefix = subscribe(&nodes, "HELLO 3; CLIENT TRACKING ON BCAST");
     cluster.move_slots(1, 0, cluster.share(1));
@@ -120,8 +120,20 @@ fn a_removed_group_invalidates_missing_keys_and_sends_its_subscribers_away() {
         assert_eq!(cache.read().unwrap().items()[1].items()[0].text(), "a");
     }
     cluster.ask_until_ok(1, "CLUSTER GROUPS LEAVE");
+    subscribers.extend(subscribe(&nodes, "SUBSCRIBE b"));
+    for pause_ms in [0, SILENCE_MS] {
+        thread::sleep(Duration::from_millis(pause_ms));
+        for publisher in [primary(&cluster[0]), replica(&cluster[0]), nodes[0]] {
+            after(publisher, "PUBLISH b news");
+            assert_next(&mut subscribers, "news");
+        }
+    }
+    let mut late = nodes[0].conn();
+    assert_eq!(late.cmd("GET b"), moved_to(&cluster[0]));
+
+    (0..3).for_each(|member| cluster[0][member].pause());
     assert!(subscribers.into_iter().all(|mut conn| conn.closed()));
-    assert!(nodes[0].conn().cmd("PSUBSCRIBE *").text().starts_with("CLUSTERDOWN"));
+    assert!(late.cmd("PSUBSCRIBE *").text().starts_with("CLUSTERDOWN"));
 }
 
 #[test]
