@@ -1,8 +1,9 @@
 //! Tests of key removal for slots that a node loses or flushes.
 
+use crate::common::copying_tool::CopyingTool;
 use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
 use crate::failover::wait_for_promotion;
-use crate::migration::{await_state, restart, stored_keys, tagged_keys};
+use crate::migration::{await_state, begin, restart, stored_keys, tagged_keys};
 use crate::support::{Cluster, cluster_info, line_of, start_node};
 
 /// More keys than one removal step handles.
@@ -370,5 +371,26 @@ fn writes_that_are_running_when_their_slot_is_lost_are_not_acknowledged() {
         // The script's locks outlast its reply for a moment, and commands get BUSY meanwhile.
         wait_until("the keys are gone", || !loser.conn().cmd("DBSIZE").is_error() && tagged_keys(loser) == 0);
         seize(&cluster, 0);
+    }
+}
+
+#[test]
+fn every_kind_of_move_stops_a_copying_tool_but_no_replica() {
+    let by_key = |cluster: &Cluster| {
+        cluster.nodes[1].conn().ok(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", cluster.ids[0]));
+        cluster.nodes[0].conn().ok(&format!("MIGRATE 127.0.0.1 {} {{b}}list 0 60000", cluster.nodes[1].port));
+    };
+    let moves: [fn(&Cluster); 3] = [|cluster| begin(cluster, 0), |cluster| seize(cluster, 1), by_key];
+    for move_key in moves {
+        let cluster = Cluster::start(&[Kind::Basalt(2), Kind::Basalt(1)], &[Kind::Basalt(1)], &[]);
+        let mut conn = cluster.nodes[0].conn();
+        let tool = CopyingTool::attach(cluster.nodes[0].conn(), &mut conn);
+        let replica_keys = || stored_keys(&cluster.nodes[2].conn().ok("INFO keyspace"));
+        conn.ok("RPUSH {b}list item");
+        wait_until("the replica has the key", || replica_keys() == 1);
+        move_key(&cluster);
+        tool.assert_stopped("{b}list", 1);
+        wait_until("the replica has deleted the key", || replica_keys() == 0);
+        assert_eq!(info_number(&mut conn, "sync_full"), 2);
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod bloom;
 pub(crate) mod conn;
 pub(crate) mod container;
 pub(crate) mod contents;
+pub(crate) mod copying_tool;
 pub(crate) mod deployment;
 pub(crate) mod faketime;
 pub(crate) mod json;

@@ -65,6 +65,14 @@ pub(crate) fn is_note(args: &Args<'_>) -> bool {
     args.opt(1).is_some_and(|word| Note::parse(word).is_some() || word.eq_ignore_ascii_case(b"syncslots"))
 }
 
+/// The message of the PING that precedes the DEL of a cluster node's MIGRATE. Replicas ignore it.
+pub(crate) const MIGRATED_KEYS: &[u8] = b"migrated-keys";
+
+/// Returns whether the message of a PING in a replication stream shows that keys are moving between nodes.
+pub(crate) fn announces_move(message: &[u8]) -> bool {
+    message == MIGRATED_KEYS || Note::parse(message).is_some_and(|(_, ranges)| !ranges.is_empty())
+}
+
 #[derive(Default)]
 pub(crate) struct Inherited {
     by_name: BTreeMap<Vec<u8>, SlotSet>,

@@ -52,7 +52,7 @@ pub(crate) mod status;
 mod values;
 
 pub(crate) use feed::{Feed, Part, PartRequest};
-pub(crate) use inherited::{Inherited, Note, is_note};
+pub(crate) use inherited::{Inherited, MIGRATED_KEYS, Note, announces_move, is_note};
 pub(crate) use intake::Intake;
 pub(crate) use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Protocol, Step, Subcommand, Timeouts};
 pub(crate) use values::write_restore;

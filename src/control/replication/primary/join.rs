@@ -102,6 +102,7 @@ impl Primary {
         info!("Replica {} asks for synchronization", link.display());
         if let Request::Psync { id, offset } = &request {
             match self.stream.can_continue(id, *offset) {
+                Ok(position) if self.would_stop_again(link, position) => self.counters.sync_partial_err += 1,
                 Ok(position) => return self.accept_partial_resync(link, position),
                 Err(refusal) => {
                     self.log_refusal(link, id, *offset, &refusal);

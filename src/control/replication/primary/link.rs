@@ -10,6 +10,7 @@
 
 use std::time::Instant;
 
+use super::copying_tools::ToolGuard;
 use super::framing::{Framing, STREAM_SHARE};
 use super::repair::Repair;
 use super::screen::Screen;
@@ -123,6 +124,7 @@ pub(super) struct Link {
     pub verify_report: Option<Report>,
     /// For a replica that would skip a command that it lacks.
     pub screen: Option<Box<Screen>>,
+    pub tool: Option<ToolGuard>,
     pub repair: Option<Box<Repair>>,
     /// For a member of the group: its acknowledgement, whether the next flush leaves it out, and when one last did not.
     pub group_ack: u64,
@@ -155,6 +157,7 @@ impl Link {
     pub(super) fn new(id: LinkId, handshake: ReplicaHandshake, old: bool, now_ms: u64) -> Link {
         Link {
             id,
+            tool: ToolGuard::of(&handshake.capabilities),
             handshake,
             phase: Phase::Waiting { since_ms: now_ms },
             uses_sync: old,
@@ -365,6 +368,10 @@ impl Link {
             return 0;
         }
         let len = (end - from).min(threshold!(MAX_SEND_BYTES) as u64);
+        let len = self.tool.as_mut().map_or(len, |tool| tool.clear(backlog, from..from + len) - from);
+        if len == 0 {
+            return 0;
+        }
         let to = match (&mut self.framing, &mut self.screen) {
             (Some(framing), _) => {
                 let compresses = sources.compresses || self.phase != Phase::Online;

@@ -17,6 +17,7 @@
 //! Behaviour, names and texts follow Redis 7.2's replication.
 
 mod absence;
+mod copying_tools;
 mod event;
 mod failover;
 mod framing;
@@ -100,6 +101,8 @@ pub(crate) struct Primary {
     start: turns::Start,
     waits: Waits,
     losses: screen::Losses,
+    /// The highest offset at which a slot move has ended the stream of a copying tool.
+    tools_stopped_at: Option<u64>,
     /// `repl-count-unverified`.
     counts_unverified: bool,
     /// Whether the next [`Primary::flush`] asks the replicas to acknowledge, with REPLCONF GETACK.
@@ -164,6 +167,7 @@ impl Primary {
             start: turns::Start::default(),
             waits: Waits::default(),
             losses: screen::Losses::default(),
+            tools_stopped_at: None,
             counts_unverified: false,
             wants_acks: false,
             counters: Counters::default(),
@@ -315,6 +319,7 @@ impl Primary {
         self.note_catching_up();
         self.check_output_limits(now_ms);
         self.send_all();
+        self.stop_tools(now_ms);
         self.ask_for_commands(now_ms);
         let needed = self
             .links

@@ -18,6 +18,7 @@ use std::time::Duration;
 use std::vec;
 
 use self::pool::{Endpoint, Failure, Lease, Pipeline, Replies};
+use crate::cluster::migration::MIGRATED_KEYS;
 use crate::commands::generic::migrate::Options;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
@@ -216,7 +217,13 @@ async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
     }
     let command: OwnedArgs = [&b"DEL"[..]].into_iter().chain(keys).collect();
     call.here(|shard, _| {
-        shard.data.log_for_call(&mut shard.clients, call, |data| data.log_command(database, &command.args()))
+        shard.data.log_for_call(&mut shard.clients, call, |data| {
+            if shard.env.config.cluster_enabled {
+                let notice: OwnedArgs = [&b"PING"[..], MIGRATED_KEYS].into_iter().collect();
+                data.log_command(database, &notice.args());
+            }
+            data.log_command(database, &command.args());
+        })
     });
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! What clients and operators see of a cluster of groups.
 
+mod copying_tools;
 mod in_flight;
 mod libraries;
 mod logins;
