@@ -107,6 +107,7 @@ impl Shard {
             if let Err(redirect) =
                 demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {
+                client.traffic.last_command = Some(id);
                 if slot.is_some() && command.name == "ssubscribe" {
                     stranded::note_missing_channel(&self.env, client);
                 }

@@ -148,7 +148,7 @@ fn a_subscriber_without_its_shard_channel_is_closed_unless_it_has_another_use() 
         assert_eq!(conn.read().unwrap().items()[0].text(), "sunsubscribe");
     }
     assert!(pure.iter_mut().all(Conn::closed));
-    for mut returning in nodes.map(Member::conn) {
+    for mut returning in nodes.map(|node| after(node, "HELLO 3")) {
         assert_eq!(returning.cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
         assert!(returning.closed());
     }
