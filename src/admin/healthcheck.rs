@@ -88,10 +88,6 @@ fn are_pods_missing(service: &str, pods: usize) -> bool {
 
 /// Returns the lines that follow the verdict on a member of a group. Each starts with a line break.
 fn describe_group(info: &Info) -> String {
-    // A Sentinel port reports only `group_state`.
-    if info.get("group_name").is_none() {
-        return String::new();
-    }
     let lines = headlines(info).into_iter().flat_map(|headline| [headline.text, headline.problem]);
     lines.filter(|line| !line.is_empty()).flat_map(|line| ["\n".to_owned(), line]).collect()
 }

@@ -214,8 +214,8 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     assert!(conn.ok("SENTINEL get-master-addr-by-name other").is_nil());
     assert!(field(&conn.ok("SENTINEL masters").items()[0], "flags").contains("o_down"));
     assert!(conn.ok("INFO").text().contains("status=odown"));
-    assert!(conn.ok("INFO group").text().contains("group_state:no-quorum"));
-    assert!(closes_on(sentinel(&group, old), &["HELLO", "3"]) && closes_on(sentinel(&group, old), &["PING"]));
+    assert_eq!(conn.cmd("PING"), pong());
+    assert!(closes_on(sentinel(&group, old), &["HELLO", "3"]));
     assert!(rueidis.closed());
 
     let new = group.primary_among(&group.others(old));

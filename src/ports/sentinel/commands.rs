@@ -163,8 +163,8 @@ impl Sentinel {
 
     /// Whether a command closes the connection, so that the client tries its next Sentinel.
     fn fails_handshake(&self, session: &Session, command: &str) -> bool {
-        // A script that starts the members in turn may wait for each one's PONG.
-        let is_handshake = command == "hello" || command == "ping" && self.topology.has_known_primary();
+        // A script that starts the members in turn may wait for each one. PING must pass for liveness probes.
+        let is_handshake = command == "hello" && !self.topology.is_forming();
         is_handshake && session.subscriptions() == 0 && self.topology.is_cut_off()
     }
 
@@ -251,12 +251,9 @@ impl Sentinel {
             let names = [&*section.to_ascii_lowercase(), "all", "default", "everything"];
             args.len() == 1 || (1..args.len()).any(|index| names.iter().any(|name| args.is(index, name)))
         };
-        // `basalt --healthcheck` takes its reason from this field.
-        let cause =
-            self.topology.is_cut_off().then(|| ("Group", format!("group_state:{}\r\n", env.status.state.name())));
         let sections = [("Server", server), ("Clients", clients), ("Sentinel", self.topology.info())];
         let mut text = String::new();
-        for (section, fields) in sections.into_iter().chain(cause) {
+        for (section, fields) in sections {
             if is_wanted(section) {
                 let gap = if text.is_empty() { "" } else { "\r\n" };
                 // Writing to a `String` cannot fail.

@@ -136,8 +136,8 @@ impl Topology {
         self.status.primary.is_none() && !self.is_changing()
     }
 
-    pub(super) fn has_known_primary(&self) -> bool {
-        !self.primary.is_empty()
+    pub(super) fn is_forming(&self) -> bool {
+        self.status.state == GroupState::Forming
     }
 
     /// Returns why no primary is named. The details in `problem` are not for clients without a login.
