@@ -5,8 +5,8 @@
 //!
 //! Invariants
 //! - A member takes each change at most once per run, so a later CONFIG SET on a replica stays in effect.
-//! - A member that was not up at the change takes it only if it has started with the same value as that primary. An
-//!   edited configuration therefore wins, and the change is forgotten once all members have restarted with it.
+//! - A member takes it if it has started with the same value as that primary, or with none and before the change. Its
+//!   own configuration therefore wins, and the change is forgotten once all members have restarted with an edited one.
 
 use super::document::Term;
 use super::{Catalog, Roster, STRAGGLER_WAIT_MS};
@@ -97,7 +97,9 @@ impl Catalog {
     pub(super) fn copy_events(&mut self, roster: &Roster<'_>) {
         let members = self.peers.values().filter(|(_, state)| Some(state.group) == roster.group);
         for change in members.filter_map(|(_, state)| state.events.as_deref()) {
-            let applies = change.was_made_during(roster.run) || change.configured == self.events.configured;
+            let configured = &self.events.configured;
+            let applies =
+                *configured == change.configured || configured.is_empty() && change.was_made_during(roster.run);
             if applies && change.rank() > self.events.latest.rank() {
                 self.events.accept(change.clone());
             }

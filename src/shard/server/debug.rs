@@ -410,17 +410,17 @@ fn create_keys(shard: &mut Shard, database: usize, numbers: Range<usize>, prefix
 fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Result<String, Error> {
     let mut view = data.view(database, env.now, false);
     let meta = view.meta(key).ok_or(Error::NoSuchKey)?;
-    let value = view.try_copy(key)?.ok_or(Error::NoSuchKey)?.value;
-    if !transit::may_allocate(2 * value.heap_bytes()) {
-        return Err(Error::OutOfMemory);
-    }
     let compression = Compression::from_directive(env.config.rdbcompression);
+    // Without room for a copy and its serialised form, the size in memory serves as an estimate.
+    let copy = if transit::may_allocate(3 * meta.bytes) { view.try_copy(key)? } else { None };
+    let dialect = env.config.rdb_dialect.into();
+    let length = copy.map_or(meta.bytes, |copy| rdb::serialized_len(dialect, copy.value.as_ref(), compression));
     let idle_s = meta.idle_ms / 1000;
     Ok(format!(
         "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{idle_s}",
         meta.bytes,
         meta.encoding,
-        rdb::serialized_len(env.config.rdb_dialect.into(), value.as_ref(), compression),
+        length,
         (env.now.unix_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
     ))
 }

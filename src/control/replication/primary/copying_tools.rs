@@ -4,7 +4,8 @@
 //! moved keys and their writes a second time, and the giver's would then delete them. Omitting those commands would not
 //! help, because the streams have no common order, and the tool may not follow the receiver at all.
 //!
-//! A follower counts as a tool unless it announces `capa psync2`, as every server since Redis 4 does.
+//! A follower counts as a tool unless it announces `capa psync2`, as every server since Redis 4 does, or uses SYNC, as
+//! `redis-cli --replica` does.
 //!
 //! Invariants
 //! - A tool gets the whole stream before the first sign of a move, and nothing after it.

@@ -157,7 +157,7 @@ impl Link {
     pub(super) fn new(id: LinkId, handshake: ReplicaHandshake, old: bool, now_ms: u64) -> Link {
         Link {
             id,
-            tool: ToolGuard::of(&handshake.capabilities),
+            tool: ToolGuard::of(&handshake.capabilities).filter(|_| !old),
             handshake,
             phase: Phase::Waiting { since_ms: now_ms },
             uses_sync: old,
