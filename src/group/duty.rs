@@ -30,7 +30,7 @@ impl Group {
             voters: voters.filter(|id| *id != self.id && !self.settings.is_async).collect(),
             lease_until_ms,
             pauses_writes,
-            has_handed_over: self.tenure.as_ref().is_some_and(|tenure| tenure.has_handed_over()),
+            has_handed_over: self.has_handed_over(),
         }
     }
 

@@ -175,7 +175,7 @@ pub(crate) struct Orders {
     /// The primary may reveal data that it has read before this time.
     pub lease_until_ms: u64,
     pub pauses_writes: bool,
-    /// Whether the primary has resigned in favour of a successor, and has had its lease until then.
+    /// Whether the primary has resigned in favour of a successor that can take its clients, and has had its lease until then.
     pub has_handed_over: bool,
     /// Whether writers wait for the majority when the uncommitted stream fills the window.
     pub has_window: bool,

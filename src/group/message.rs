@@ -105,6 +105,8 @@ pub(crate) struct Beacon {
     pub profile: Option<Text>,
     /// On the primary: the assignment that it wants recorded next.
     pub request: Option<Arc<Assignment>>,
+    /// Whether the sender knows `REPLCONF group-session`.
+    pub takes_sessions: bool,
 }
 wire_struct!(Beacon {
     name,
@@ -133,7 +135,8 @@ wire_struct!(Beacon {
     change;
     health,
     profile,
-    request
+    request,
+    takes_sessions
 });
 
 /// A member's statements about its health. A member of an earlier version makes none, which gives the default.

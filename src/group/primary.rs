@@ -52,10 +52,6 @@ impl Tenure {
         matches!(self.stage, Stage::Resigned { .. })
     }
 
-    pub(super) fn has_handed_over(&self) -> bool {
-        matches!(self.stage, Stage::Resigned { successor: Some(_), since_ms } if self.lease_until_ms == since_ms)
-    }
-
     pub(super) fn pauses_writes(&self) -> bool {
         self.paused_ms.is_some()
     }
@@ -118,6 +114,15 @@ impl Group {
             self.promised_until_ms = self.promised_until_ms.max(self.now_ms + 3 * LEASE_MS);
         }
         self.tenure = Some(tenure);
+    }
+
+    /// See [`Orders::has_handed_over`](super::Orders::has_handed_over).
+    pub(super) fn has_handed_over(&self) -> bool {
+        let Some(tenure) = &self.tenure else { return false };
+        let Stage::Resigned { successor: Some(successor), since_ms } = tenure.stage else { return false };
+        let takes_clients = self.settings.is_in_cluster
+            || self.peers.all_up().any(|beacon| beacon.id == successor.member && beacon.takes_sessions);
+        takes_clients && tenure.lease_until_ms == since_ms
     }
 
     /// Begins or ends the tenure, as the record says.

@@ -109,9 +109,9 @@ impl ClientTable {
         self.mark_for_flush(client);
     }
 
-    /// Replies with an error, unless replies are muted, and ends the client.
+    /// Replies with an error, unless replies are muted or it would overtake forwarded ones, and ends the client.
     pub(crate) fn end_with_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
-        if client.session.reply_mode == ReplyMode::On {
+        if client.session.reply_mode == ReplyMode::On && !client.awaits_upstream() {
             self.reply_error(stats, client, error);
         }
         self.end(client);

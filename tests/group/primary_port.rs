@@ -85,17 +85,19 @@ fn a_long_pipeline_waits_on_the_primary_and_not_in_the_relay() {
 }
 
 #[test]
-fn a_failover_closes_the_connections_and_new_ones_reach_the_successor() {
+fn a_hand_over_forwards_and_then_closes_the_connections_and_new_ones_reach_the_successor() {
     let mut group = start(&[("group-timeout", "5000")]);
     let old = group.settle();
     let replica = Launch::basalt().args(&["--repl-diskless-sync-delay", "0"]).start();
     replica.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", port_of(&group, old)));
     let conns: Vec<Conn> = (0..3).map(|member| through(&group, member)).collect();
-    let conns: Vec<Conn> = conns.into_iter().map(|mut conn| (conn.ok("INCR n"), conn).1).collect();
+    let mut conns: Vec<Conn> = conns.into_iter().map(|mut conn| (conn.ok("INCR n"), conn).1).collect();
     group[old].conn().ok("FAILOVER");
-    conns.into_iter().for_each(|mut conn| assert!(conn.closed()));
     let new = group.primary_among(&group.others(old));
     group.settle();
+    std::thread::sleep(Duration::from_millis(300));
+    conns.iter_mut().for_each(|conn| assert_eq!(conn.ok("INCRBY n 0").int(), 3));
+    conns.into_iter().for_each(|mut conn| assert!(conn.closed()));
     (0..3).for_each(|member| assert_eq!(served_by(&mut through(&group, member)), group[new].port));
 
     // This connection arrives while there is no primary, and waits for one.

@@ -300,7 +300,6 @@ fn without_a_quorum_writers_are_closed_and_new_commands_are_refused() {
     writer.read().expect_err("the writer is closed without a reply");
     fixture.group.wait_for_field(fixture.primary, "group_state", "no-quorum");
 
-    let mut conn = fixture.group[fixture.primary].conn();
     fixture.admin = fixture.group[fixture.primary].conn();
     let before = fixture.offset();
     let refused = [
@@ -314,10 +313,11 @@ fn without_a_quorum_writers_are_closed_and_new_commands_are_refused() {
         "DEBUG DIGEST",
     ];
     for command in refused {
-        let reply = conn.cmd(command);
+        let reply = fixture.group[fixture.primary].conn().cmd(command);
         assert!(reply.is_error() && reply.text().starts_with("NOQUORUM"), "{command}: {reply:?}");
     }
     assert_eq!(fixture.offset(), before, "a refused command has run");
+    let mut conn = fixture.group[fixture.primary].conn();
     run(&mut conn, "PING; INFO; ROLE; GROUP STATUS; CONFIG GET port; REPLCONF capa psync2; WATCH a b c; MULTI");
     // The lease can outlast so short a `group-timeout`.
     thread::sleep(AFTER_LEASE);
@@ -353,11 +353,13 @@ fn a_hand_over_delivers_the_reply_of_every_write_that_ran() {
     wait_until("the slow client has written", || !fixture.admin.cmd("GET slow").is_nil());
 
     send(&mut fixture.admin, "FAILOVER");
-    blocked.read().expect_err("a blocked client is closed without a reply");
+    let new = fixture.group.primary_among(&fixture.group.others(old));
+    fixture.group[new].conn().ok("RPUSH list job");
+    assert_eq!(blocked.read().expect("the successor's reply").items()[1].text(), "job");
+    assert!(blocked.closed());
     assert_eq!(slow.read().expect("the large reply").bytes().len(), BIG_BYTES);
     assert_eq!(slow.read().expect("the reply to the write"), Reply::Int(1));
     let acknowledged = receiver.join().expect("the receiver");
     sender.join().expect("the sender");
-    let new = fixture.group.primary_among(&fixture.group.others(old));
     assert_eq!(fixture.group[new].conn().cmd("GET busy").text(), acknowledged.to_string());
 }

@@ -10,7 +10,9 @@
 //!
 //! Invariants
 //! - A command is sent to the successor only if it has not run here, and at most once.
-//! - A client that the primary has served never reads this member's data as a replica, except to finish a scan.
+//! - A client that the primary has served never reads this member's data as a replica.
+//! - A client that connects within the window may want either node. Its reads are forwarded too, so that it sees the writes
+//!   of its application's other connections. If it only reads, it stays afterwards.
 
 mod links;
 pub(super) mod resigning;
@@ -105,6 +107,11 @@ impl Failover {
         Step::Wait
     }
 
+    /// Whether a forwarded client has only read, and should now give up its link.
+    fn stays_as_reader(&self, env: &Env, client: &Client) -> bool {
+        client.identity.purpose == Purpose::Unknown && client.upstream.is_some() && !self.has_just_handed_over(env)
+    }
+
     /// Returns whether a client that needs another member should be closed now.
     fn is_time_to_leave(&self, now_ms: u64, Connection { input, client }: &Connection) -> bool {
         let window = self.view.window;
@@ -143,7 +150,7 @@ impl Failover {
             if is_leaving || needs_primary && !env.serves_as_primary() {
                 self.needs_check = true;
                 self.mark_due(client.socket);
-                if self.is_time_to_leave(env.now.steady_ms, connection) {
+                if needs_primary && self.is_time_to_leave(env.now.steady_ms, connection) {
                     self.dismiss(&mut connection.client);
                 }
             }
@@ -182,6 +189,12 @@ impl Shard {
         if client.session.modes.from_primary || client.upstream.is_some() {
             return None;
         }
+        let view = &self.failover.view;
+        let forwards = self.env.now.steady_ms < view.window.deadline_ms() && !view.gateways.is_empty();
+        let is_forwarded = forwards && client.identity.purpose == Purpose::Primary && !self.env.leads_group();
+        if is_forwarded && routing::reconfigures(&self.env, request.id) {
+            return Some(self.failover.dismiss(client));
+        }
         let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
         let checks_watch = request.id == self.dispatch.exec_id && !client.block.watched.is_empty();
         if !uses_data && !checks_watch && !routing::needs_primary(request.command) {
@@ -193,26 +206,30 @@ impl Shard {
         if self.env.config.cluster_enabled {
             return self.answer_wait_after_hand_over(client, request);
         }
-        let is_misled =
-            client.identity.purpose == Purpose::Unknown && traits.may_propagate() && !client.identity.follows_redirects;
-        // Without a quorum here, other members may have a primary, which the client looks for only after a close.
-        if is_misled || self.env.lacks_quorum_for(traits) {
+        if self.env.lacks_quorum_for(traits) && !is_forwarded {
+            // Other members may have a primary, which the client looks for only after a close.
             self.failover.set_purpose(&self.env, client, Purpose::Primary);
-        }
-        if client.identity.purpose != Purpose::Primary || self.env.leads_group() {
             return None;
         }
-        let view = &self.failover.view;
-        let forwards = self.env.now.steady_ms < view.window.deadline_ms() && !view.gateways.is_empty();
+        let may_be_misled = client.identity.purpose == Purpose::Unknown && !client.identity.follows_redirects;
+        if may_be_misled && traits.may_propagate() {
+            self.failover.set_purpose(&self.env, client, Purpose::Primary);
+        }
+        let reads_from_primary = may_be_misled
+            && forwards
+            && self.failover.has_just_handed_over(&self.env)
+            && !client.session.read_only
+            && routing::cursor_of(request.command, request.args).is_none();
+        if client.identity.purpose != Purpose::Primary && !reads_from_primary || self.env.leads_group() {
+            return None;
+        }
         if !client.output.replies.is_empty() {
             Some(Step::after_earlier_commands(client))
         } else if forwards && self.begin_forwarding(io, client) {
             // The next attempt is routed like the commands after it.
             self.clients.yield_turn(client);
             Some(Step::Wait)
-        } else if self.env.check_node_state(traits, false).is_err()
-            && (self.env.lacks_quorum_for(traits) || !self.follows_primary())
-        {
+        } else if !self.follows_primary() && self.env.check_node_state(traits, false).is_err() {
             None
         } else {
             Some(self.failover.dismiss(client))
@@ -226,9 +243,15 @@ impl Shard {
         due.sort_unstable_by_key(|socket| socket.index);
         due.dedup();
         due.retain(|socket| {
-            let Some(Connection { client, .. }) = self.clients.get_mut(*socket) else { return false };
-            let has_link = self.failover.advance_link(&self.env, io, client);
-            !has_link || client.paused_by.has(PauseReason::DISMISSED) && !is_owed_reply(client)
+            let is_finished = |clients: &mut ClientTable, client: &mut Client| {
+                if self.failover.stays_as_reader(&self.env, client) && !client.awaits_upstream() {
+                    self.failover.links.close(io, client);
+                    clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
+                }
+                let has_link = self.failover.advance_link(&self.env, io, client);
+                !has_link || client.paused_by.has(PauseReason::DISMISSED) && !is_owed_reply(client)
+            };
+            self.clients.with_client(*socket, is_finished) == Some(true)
         });
         if !due.is_empty() {
             self.close_after_released_output(io, due);

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use super::routing::{needs_primary, with_remaining_timeout};
 use crate::base::clock;
+use crate::commands::options::int;
 use crate::commands::{Handler, Server};
 use crate::resp::Writer;
 use crate::runtime::{Core, SocketId};
@@ -114,6 +115,10 @@ impl Shard {
         }
         closed.extend(blocked.into_iter().filter(|socket| self.pass_on_blocked(io, *socket).is_none()));
         self.close_after_released_output(io, closed);
+        if !self.env.config.cluster_enabled {
+            // This member may never see the successor's writes, for example if it is being removed.
+            self.invalidator().invalidate_everything(|_| true);
+        }
         self.on_gate_progress();
         self.cluster.post_committed(&self.env, &mut self.clients, io);
         true
@@ -149,6 +154,8 @@ impl Shard {
         let is_wait = matches!(request.command.handler, Handler::Server(Server::Wait)) && !client.session.modes.any();
         (is_wait && self.failover.has_just_handed_over(&self.env)).then(|| {
             self.answer(client, request.id, request.args, |_, client, out| {
+                int(request.args.get(1))?;
+                int(request.args.get(2))?;
                 Writer::new(out, client.session.proto).int(CERTAIN_REPLICAS as i64);
                 Ok(())
             });

@@ -12,7 +12,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
-use crate::session::upstream::{Owed, Upstream};
+use crate::session::upstream::{Owed, Purpose, Upstream};
 use crate::shard::pipeline::Step;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
@@ -21,7 +21,7 @@ use crate::shard::{Env, Shard, ShardIo};
 enum Place {
     Primary,
     Here,
-    /// The command would change the session on both nodes, so the client must connect again.
+    /// The command can run on neither node alone, so the client must connect again.
     Nowhere,
 }
 
@@ -48,18 +48,32 @@ fn place_of(command: &Command, in_multi: bool) -> Place {
     }
 }
 
-/// Whether a command continues an iteration that began on this node. Its cursor means nothing to another.
-fn continues_local_scan(upstream: &mut Upstream, id: CommandId, command: &Command, args: &Args<'_>) -> bool {
-    let cursor = match command.name {
-        _ if upstream.in_multi || upstream.scans.contains(&id) => return false,
-        "scan" => args.get(1),
-        "hscan" | "sscan" | "zscan" => args.get(2),
-        _ => return false,
-    };
-    if cursor == b"0" {
-        upstream.scans.push(id);
+/// Whether a command would succeed on a replica, but is meant to change the primary.
+pub(super) fn reconfigures(env: &Env, id: CommandId) -> bool {
+    matches!(env.commands.full_name(id), "config|set" | "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load")
+}
+
+/// Returns the cursor of a command of the SCAN family. It means nothing to another node.
+pub(super) fn cursor_of<'a>(command: &Command, args: &Args<'a>) -> Option<&'a [u8]> {
+    match command.name {
+        "scan" => args.opt(1),
+        "hscan" | "sscan" | "zscan" => args.opt(2),
+        _ => None,
     }
-    cursor != b"0"
+}
+
+/// Returns where a scan runs. One that may have begun here must fail, because it would skip keys on the primary.
+fn place_of_scan(upstream: &mut Upstream, purpose: Purpose, id: CommandId, cursor: &[u8]) -> Place {
+    if purpose == Purpose::Unknown {
+        Place::Here
+    } else if upstream.scans.contains(&id) {
+        Place::Primary
+    } else if cursor == b"0" {
+        upstream.scans.push(id);
+        Place::Primary
+    } else {
+        Place::Nowhere
+    }
 }
 
 /// Returns a blocked command's arguments, with the time that it has left.
@@ -70,6 +84,7 @@ pub(super) fn with_remaining_timeout(env: &Env, blocked: &Blocked) -> OwnedArgs 
     let seconds = format!("{}.{:03}", left_ms / 1000, left_ms % 1000);
     let (index, timeout) = match env.commands.get(blocked.command).name {
         "xread" | "xreadgroup" => (block_argument(&args, blocked.keys.start), left_ms.to_string()),
+        "blmovem" => (Some(5), seconds),
         "blmpop" | "bzmpop" => (Some(1), seconds),
         "blpop" | "brpop" | "blmove" | "brpoplpush" | "bzpopmin" | "bzpopmax" => (Some(args.len() - 1), seconds),
         _ => return args.to_owned(),
@@ -119,6 +134,11 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     }
     let Some(upstream) = &mut client.upstream else { return };
     let command = env.commands.get(id);
+    if !command.flags.has(Flags::READONLY) {
+        client.identity.purpose = Purpose::Primary;
+    }
+    let may_block = command.flags.has(Flags::BLOCKING)
+        && (!command.name.starts_with("xread") || block_argument(args, args.len()).is_some());
     match command.handler {
         Handler::Server(Server::Multi) => upstream.in_multi = true,
         Handler::Server(end @ (Server::Exec | Server::Discard)) if upstream.in_multi => {
@@ -129,7 +149,7 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         }
         Handler::Server(Server::Unwatch) if !upstream.in_multi => upstream.has_broken_watch = false,
         // A blocked client that hangs up is closed at once, so that the primary does not serve it.
-        _ if !upstream.in_multi && command.flags.has(Flags::BLOCKING) => {
+        _ if !upstream.in_multi && may_block => {
             client.paused_by.add(PauseReason::BLOCKED);
         }
         _ => {}
@@ -142,7 +162,8 @@ impl Shard {
     pub(super) fn begin_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
         if let Some(multi) = &client.block.queued {
             let mut commands = multi.batch.requests.iter().map(|request| self.env.commands.get(request.command));
-            if multi.failed || commands.any(|command| place_of(command, true) != Place::Primary) {
+            let is_renamed = self.env.commands.find(b"multi").is_none();
+            if is_renamed || multi.failed || commands.any(|command| place_of(command, true) != Place::Primary) {
                 return false;
             }
         }
@@ -150,6 +171,7 @@ impl Shard {
         let upstream = client.upstream.insert(Box::default());
         upstream.has_broken_watch = !client.block.watched.is_empty();
         if let Some(multi) = client.block.queued.take() {
+            client.identity.purpose = Purpose::Primary;
             upstream.in_multi = true;
             upstream.push(&[b"MULTI"], Owed::Discard);
             for request in &multi.batch.requests {
@@ -169,11 +191,20 @@ impl Shard {
         let resolved = self.env.commands.resolve(args).ok();
         let is_late = self.env.now.steady_ms >= self.failover.view.window.deadline_ms();
         let only_listens = client.subscribed && client.session.proto == Proto::Resp2;
+        let purpose = client.identity.purpose;
+        if self.failover.stays_as_reader(&self.env, client) {
+            client.paused_by.add(PauseReason::SUCCESSOR);
+            self.failover.mark_due(client.socket);
+            return Some(Step::Wait);
+        }
         let upstream = client.upstream.as_mut()?;
         let place = match resolved {
             _ if is_late => Place::Nowhere,
-            Some((id, command)) if continues_local_scan(upstream, id, command, args) => Place::Here,
-            Some((_, command)) => place_of(command, upstream.in_multi),
+            Some((id, _)) if purpose == Purpose::Primary && reconfigures(&self.env, id) => Place::Nowhere,
+            Some((id, command)) => match cursor_of(command, args) {
+                Some(cursor) => place_of_scan(upstream, purpose, id, cursor),
+                None => place_of(command, upstream.in_multi),
+            },
             // The error must abort the block, but a command that is disabled here must not run there.
             None if upstream.in_multi => Place::Nowhere,
             None => Place::Here,

@@ -82,7 +82,7 @@ fn a_primary_with_waiting_writers_hands_over_and_shuts_down() {
     group[old].conn().ok("FAILOVER TIMEOUT 60000");
     group.others(old).into_iter().for_each(|member| group[member].resume());
     let new = group.primary_among(&group.others(old));
-    assert!(!load.join().unwrap());
+    assert!(load.join().unwrap());
     group.settle();
     assert_eq!(total(&group, "sync_full"), syncs);
 

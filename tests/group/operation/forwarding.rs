@@ -68,6 +68,7 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     let mut idle = session(&group, "PING");
     let (old, _) = hand_over(&group);
     let mut reader = group[old].conn();
+    assert!(reader.ok("GET watched").is_nil());
 
     assert_eq!(plain.ok("HGETALL hash").get("a").unwrap().text(), "1");
     assert_eq!(plain.ok(&format!("EVALSHA {sha} 0")).int(), 7);
@@ -88,6 +89,12 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     late.send(&["INCR", "watched"]).unwrap();
     late.finish_writing();
     assert_eq!(late.read_to_end().unwrap(), b":2\r\n");
+
+    assert_eq!(reader.ok("GET watched").text(), "2");
+    for (mut conn, line) in [(queued, "SCAN 17\r\n"), (watcher, "CONFIG SET maxmemory 1gb\r\n")] {
+        conn.send_raw(line.as_bytes()).unwrap();
+        assert!(conn.closed(), "{line}");
+    }
 
     assert!(plain.closed() && idle.closed());
     assert_eq!(reader.ok("GET watched").text(), "2");
@@ -158,7 +165,8 @@ fn a_cache_keeps_no_forwarded_read_and_is_emptied_before_the_close() {
     let mut cache = session(&group, "HELLO 3; CLIENT TRACKING ON");
     hand_over(&group);
     cache.send(&["GET", "key"]).unwrap();
-    let expected = format!("_\r\n{}", ">2\r\n$10\r\ninvalidate\r\n_\r\n".repeat(2));
+    let flush = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+    let expected = format!("{flush}_\r\n{flush}{flush}");
     assert_eq!(String::from_utf8(cache.read_to_end().unwrap()).unwrap(), expected);
 }
 

@@ -133,7 +133,7 @@ fn a_hand_over_keeps_connections_and_a_lost_quorum_closes_them() {
     cluster.settle();
     assert_eq!(script.read().unwrap().int(), 2);
     assert_eq!(watcher.cmd("EXEC"), moved_to(&cluster[0]));
-    assert!(blocked.read().ok().is_none_or(|reply| reply == moved_to(&cluster[0])));
+    assert_eq!(blocked.read().unwrap(), moved_to(&cluster[0]));
     let mut writer = after(primary(&cluster[0]), "SET b 2; SPUBLISH b news");
     assert_eq!(tracker.read().unwrap().items()[0].text(), "invalidate");
     assert_eq!(subscriber.read().unwrap().items()[2].text(), "news");
