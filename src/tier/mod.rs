@@ -113,6 +113,14 @@ pub(crate) fn is_behind() -> bool {
     })
 }
 
+/// Returns whether the data exceeds its limit because deleted values still occupy the file. It is false for a file that
+/// is too small for its live values, where waiting would not help.
+pub(crate) fn awaits_free_extents() -> bool {
+    get().is_some_and(|tier| {
+        !tier.extents.has_room() && tier.value_bytes() < tier.extents.capacity_bytes() && tier.is_above_limit()
+    })
+}
+
 /// Returns whether further data would endanger the container or machine.
 pub(crate) fn is_memory_nearly_full() -> bool {
     memory::data_bytes() > Margin::now().safe_data_bytes()

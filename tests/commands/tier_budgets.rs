@@ -82,6 +82,32 @@ fn a_full_cache_keeps_its_size_promotes_hot_keys_and_fits_into_its_replica() {
 }
 
 #[test]
+fn a_replica_fits_while_its_save_keeps_overwritten_values_in_the_file() {
+    let primary = Node::start(Kind::Basalt(1), &[]);
+    let replica = start(1, &[("tier-size", "32mb"), ("rdbcompression", "no")]);
+    replica.replicate(primary.port);
+    wait_until("the link is up", || replica.info().link_up());
+    let (mut writer, mut conn) = (primary.conn(), replica.conn());
+    // The values fit into the replica once, but not twice.
+    let mut write_all = |conn: &mut Conn| {
+        for first in (0..7000).step_by(200) {
+            assert_eq!(set(&mut writer, first..first + 200), 0);
+            wait_until("the replica has the values", || writer.ok("WAIT 1 100").int() == 1);
+            let bytes = data_bytes(conn);
+            assert!(bytes < MAXMEMORY * 3 / 2, "{bytes} bytes of data at key {first}");
+        }
+    };
+    write_all(&mut conn);
+    conn.ok("CONFIG SET rdb-key-save-delay 1000");
+    wait_until("the save starts", || !conn.cmd("BGSAVE").is_error());
+    write_all(&mut conn);
+    conn.ok("CONFIG SET rdb-key-save-delay 0");
+    wait_until("the save ends", || info_number(&mut conn, "rdb_bgsave_in_progress") == 0);
+    assert!(conn.ok("INFO persistence").text().contains("rdb_last_bgsave_status:ok"));
+    assert_eq!(conn.ok("DEBUG DIGEST"), writer.ok("DEBUG DIGEST"));
+}
+
+#[test]
 fn the_file_evicts_the_coldest_keys_of_any_shard() {
     let node = start(3, &[("tier-size", "32mb"), ("maxmemory-policy", "volatile-ttl")]);
     let mut conn = node.conn();

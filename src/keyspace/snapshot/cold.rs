@@ -107,6 +107,12 @@ impl Keyspace {
         self.snapshot.as_ref().is_some_and(|snapshot| snapshot.cold.blocks_walk)
     }
 
+    /// Returns whether the snapshot holds stubs, whose extents cannot be reused yet. A digest does not count, because
+    /// it never holds writers back.
+    pub(crate) fn snapshot_pins_extents(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.digester.is_none() && snapshot.cold.has_values())
+    }
+
     /// Returns whether the snapshot has read all cold values, and must fail because some were unreadable.
     pub(crate) fn has_snapshot_lost_values(&self) -> bool {
         self.snapshot.as_ref().is_some_and(|snapshot| {

@@ -10,6 +10,7 @@
 //! Invariants
 //! - Unacknowledged bytes stay below [`MAX_UNACKNOWLEDGED_BYTES`] plus one chunk.
 //! - Kept records are memory in transit. Writers wait only while they are at the bound of `snapshot/bound.rs`.
+//!   That bound is zero on a replica while the snapshot's cold values keep it from spilling.
 //! - The last chunk of a complete snapshot is marked as last. An abandoned or aborted snapshot has no such chunk.
 //! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
@@ -36,12 +37,14 @@ use crate::runtime::{CONTROL, Core};
 use crate::shard::control::ControlRequest;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::role::Role;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::bound::max_kept_bytes;
 use crate::snapshot::pace::{MAX_SLEEP, Pace};
 use crate::snapshot::sprint::Sprints;
 use crate::snapshot::walks::Walks;
 use crate::snapshot::{Audience, Chunk, SnapshotFormat};
+use crate::tier;
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
 pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
@@ -436,7 +439,10 @@ impl Data {
             sending.encode(env.id, chunk);
         }
         let kept_bytes = self.keyspace.queued_bytes() + sending.encoded_bytes;
-        if kept_bytes >= BACKLOG_BYTES {
+        // A primary evicts or refuses writes when it cannot spill. A replica can only wait, or it would keep growing.
+        if env.role != Role::Primary && self.keyspace.snapshot_pins_extents() && tier::awaits_free_extents() {
+            sending.max_kept_bytes = 0;
+        } else if kept_bytes >= BACKLOG_BYTES || sending.max_kept_bytes == 0 {
             sending.max_kept_bytes = max_kept_bytes(Headroom::now(), env.shared.active_shards());
         }
         if kept_bytes < sending.max_kept_bytes {
@@ -477,8 +483,8 @@ impl Data {
     #[cold]
     fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo) {
         warn!(
-            "A snapshot was abandoned: the old values that it has yet to send fill half of the headroom. Replicas \
-             will request a new one. Lower maxmemory, or give the node more memory."
+            "A snapshot was abandoned: the old values that it has yet to send fill half of the headroom, or the \
+             tier's file. Replicas will request a new one. Lower maxmemory, or give the node more memory."
         );
         self.fail_snapshot(env, counters, io, "writes are too far ahead of it");
     }
