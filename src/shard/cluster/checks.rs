@@ -223,6 +223,9 @@ impl ClusterPart {
             Err(Redirect::Down)
         } else {
             let demand = RoutingRequirements::of(env.commands.get(blocked.command), &blocked.args.args());
+            if demand.is_ok_and(|demand| view.holds(demand.slot, false)) {
+                return Ok(());
+            }
             demand.and_then(|demand| view.check_route(demand, client.routing, &env.config))
         };
         match served {

@@ -87,12 +87,15 @@ impl Shard {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
         self.cluster.release_held(&self.env, &mut self.clients);
+        let has_held = before.topology.group.as_ref().is_some_and(|group| !group.held.is_empty());
+        if !before.has_same_slots(&self.cluster.view) || has_held {
+            self.redirect_blocked(io);
+        }
         if !before.has_same_slots(&self.cluster.view) {
             self.hide_foreign_slots(&before.slots_of_self_or_primary());
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });
-            self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, &lost);
             let lost = before.slots_of_self_or_primary().difference(&self.cluster.view.slots_of_self_or_primary());

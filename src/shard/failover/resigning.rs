@@ -16,6 +16,7 @@ use crate::commands::{Handler, Server};
 use crate::resp::Writer;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Owed, Purpose};
 use crate::shard::clients::pauses::Pauses;
@@ -92,11 +93,12 @@ fn runs_data_command(env: &Env, client: &Client) -> bool {
 }
 
 impl Shard {
-    /// Prepares the clients for the replica's role after an orderly resignation. Returns false if they must be closed.
+    /// Prepares the clients for the replica's role. Returns false if they must all be closed.
     pub(in crate::shard) fn keep_clients_of_primary(&mut self, io: &mut ShardIo) -> bool {
         // A cluster with one owner may have clients that do not follow MOVED, and others that wait for it.
-        let can_lead_on = !self.env.config.cluster_enabled || self.cluster.has_several_owners();
-        if !(self.failover.resignation.is_orderly && can_lead_on && self.env.has_committed_all()) {
+        let is_orderly = self.failover.resignation.is_orderly;
+        let can_lead_on = if self.env.config.cluster_enabled { self.cluster.has_several_owners() } else { is_orderly };
+        if !(can_lead_on && self.env.has_committed_all()) {
             return false;
         }
         self.failover.resignation.first_later_client = self.env.shared.clients.next_id.load(Ordering::Relaxed);
@@ -104,10 +106,12 @@ impl Shard {
         let mut blocked = Vec::new();
         for Connection { client, .. } in self.clients.iter_mut() {
             self.failover.set_purpose(&self.env, client, Purpose::Primary);
-            if let Some(withheld) = &mut client.output.withheld {
+            let is_owed =
+                client.output.withheld.is_some() || client.output.hold != Hold::NONE || client.blocked.is_some();
+            if let Some(withheld) = client.output.withheld.as_mut().filter(|_| is_orderly) {
                 withheld.waive_lease();
             }
-            if runs_data_command(&self.env, client) {
+            if runs_data_command(&self.env, client) || is_owed && !is_orderly {
                 closed.push(client.socket);
             } else if client.blocked.is_some() {
                 blocked.push(client.socket);
