@@ -38,6 +38,8 @@ pub struct GroupRouting {
     pub closed: SlotSet,
     /// Whether the group has left its cluster or has been forgotten, and published messages no longer reach it.
     pub has_left: bool,
+    /// On a primary that reaches no other node: another member of its group, which may know a successor.
+    pub fallback: Option<NodeIndex>,
 }
 
 impl Topology {

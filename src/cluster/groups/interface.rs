@@ -30,6 +30,8 @@ pub(crate) struct Routing {
     pub primary: String,
     /// Whether the own group cannot serve its slots.
     pub is_group_down: bool,
+    /// The address of [`GroupRouting::fallback`](crate::slots::GroupRouting::fallback).
+    pub fallback: Option<String>,
     /// New commands on these slots wait.
     pub held: Ranges,
     /// No command may begin on these slots. While there are any, none may flush a database either.

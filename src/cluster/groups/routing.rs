@@ -94,6 +94,7 @@ impl GroupCluster {
             owners: BTreeMap::new(),
             primary: known.or_else(|| Some(outline.members.first()?.address.clone())).unwrap_or_default(),
             is_group_down: is_barred || is_electing,
+            fallback: if is_electing && !is_barred { self.fallback(outline) } else { None },
             held: self.hold(wanted, !is_electing && own.transfer.is_some()),
             closed,
             hidden: moving(&[TransferStage::Importing, TransferStage::Prepared, TransferStage::Purging]),
@@ -107,6 +108,17 @@ impl GroupCluster {
         let is_known = outline.members.iter().any(|member| member.address == summary.primary);
         (is_later && is_known && !outline.is_serving && summary.primary != self.address)
             .then(|| summary.primary.clone())
+    }
+
+    /// Returns another member, if this primary reaches no node at all. It has then probably been replaced, and most
+    /// clients reload their slots only after MOVED.
+    fn fallback(&self, outline: &Outline) -> Option<String> {
+        let mut members = outline.members.iter().filter(|member| member.address != self.address);
+        let is_isolated = self.others().next().is_some()
+            && self.others().all(|entry| self.is_down(entry))
+            && members.clone().all(|member| !member.is_up);
+        let member = members.next().filter(|_| is_isolated && self.is_appointed() && outline.has_caught_up)?;
+        Some(member.address.clone())
     }
 
     /// Returns `wanted`, unless commands on those slots have been waiting for too long.

@@ -76,13 +76,19 @@ impl GroupCluster {
 
     pub(crate) fn topology(&self, config: &Config, table: &NodeTable) -> Topology {
         let routing = &self.routing;
+        let topology = table.views(config, &Stats::default(), &[]).topology();
+        let fallback = routing.fallback.as_ref().and_then(|address| {
+            let id = node_id(&self.settings.name, address).to_string();
+            topology.nodes.iter().position(|node| node.id == id)?.try_into().ok()
+        });
         let group = GroupRouting {
+            fallback,
             is_down: routing.is_group_down,
             held: (&routing.held).into(),
             closed: (&routing.closed).into(),
             has_left: self.is_abandoned(),
         };
-        Topology { is_down: false, group: Some(group), ..table.views(config, &Stats::default(), &[]).topology() }
+        Topology { is_down: false, group: Some(group), ..topology }
     }
 
     /// Returns the node IDs of this node and of a member of another group.

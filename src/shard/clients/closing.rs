@@ -90,7 +90,7 @@ impl Shard {
             } else if tier::is_hindered_by(client, now_ms) {
                 stalled.push(client.socket);
             }
-            if stranded::end_if_stranded(&self.env, client) {
+            if stranded::end_if_stranded(&self.env, &self.cluster, client) {
                 to_check.push(client.socket);
             }
             // The time allowed above the soft output limit can run out without any event on the connection.

@@ -229,7 +229,7 @@ impl View {
         if let Some(group) = topology.group.as_ref().filter(|_| self.is_owned_by_self_or_primary(slot)) {
             needs_primary |= group.closed.contains(slot) || !self.is_replica;
             if needs_primary && group.is_down {
-                return Err(Redirect::Down);
+                return Err(group.fallback.map_or(Redirect::Down, |member| Redirect::Moved(slot, member)));
             }
             if !self.is_replica && group.closed.contains(slot) {
                 return Err(Redirect::Closed);

@@ -108,8 +108,13 @@ impl GroupClusterSide {
             random_u64(),
             clock::lease_ms(),
         );
-        let waiting =
-            GroupRouting { is_down: true, held: (&Ranges::all()).into(), closed: SlotSet::default(), has_left: false };
+        let waiting = GroupRouting {
+            is_down: true,
+            held: (&Ranges::all()).into(),
+            closed: SlotSet::default(),
+            has_left: false,
+            fallback: None,
+        };
         Ok(Some(Box::new(GroupClusterSide {
             table: machine.node_table(config, &[]),
             machine,

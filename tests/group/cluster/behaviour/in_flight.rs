@@ -2,7 +2,7 @@
 
 use super::{SLOT_B, SPIN, after, assert_refused, fail_over, moved_to, primary, send, start, wait_for_blocked};
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::{Cluster, Member};
+use crate::support::{Cluster, Member, Route};
 use std::thread;
 
 const SHARDS: [(&str, &str); 2] = [("shards", "3"), ("busy-reply-threshold", "60000")];
@@ -175,4 +175,17 @@ fn a_block_that_outlasts_the_quorum_runs_to_its_end() {
     cluster[0].settle();
     let value = cluster.router().run(&["GET", "b"]).unwrap().text_or_nil();
     assert!(["(nil)", "3"].contains(&&*value), "{value}");
+}
+
+#[test]
+fn a_primary_that_reaches_no_node_sends_its_clients_away() {
+    let cluster = Cluster::start_proxied(2, &[]);
+    let old = cluster[0].primary();
+    let all = [cluster[0].nodes(), cluster[1].nodes()].concat();
+    cluster[0].network().set_between(&[cluster[0].node(old)], &all, Route::Blackholed);
+    cluster[0].wait_for_field(old, "group_state", "no-quorum");
+    cluster[0].primary_among(&cluster[0].others(old));
+    wait_until("it redirects", || cluster[0][old].conn().cmd("SET b 1").text().starts_with("MOVED"));
+    assert!(after(&cluster[0][old], "SUBSCRIBE news").closed());
+    assert!(cluster[0][old].conn().ok("CLUSTER INFO").text().contains("cluster_state:fail"));
 }
