@@ -16,6 +16,8 @@ pub(crate) enum Purpose {
     /// It connected while it could have mistaken this member for the primary, and has not written since.
     Unknown,
     Primary,
+    /// It needs the primary, which this member has not been for it. It is served as by any replica until it is closed.
+    Astray,
 }
 
 /// What becomes of a reply from the primary.

@@ -33,7 +33,9 @@ impl ClientFeed {
         if is_exiting {
             window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
         }
-        let view = PrimaryView { primary: status.primary.clone(), gateways: status.gateways.clone(), window };
+        let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
+        let view =
+            PrimaryView { primary: status.primary.clone(), changed_ms, gateways: status.gateways.clone(), window };
         if replace(&mut self.shards, io.shards()) != io.shards() || view != self.published {
             order_all(io, || Order::PrimaryView(view.clone()));
             self.published = view;

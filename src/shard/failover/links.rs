@@ -23,7 +23,7 @@ use crate::runtime::{Event, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Link, Owed, Upstream};
-use crate::shard::limits::INPUT_POLL;
+use crate::shard::limits::{INPUT_POLL, SWITCH_NOTICE_MS};
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The event token of the DNS resolver's descriptor.
@@ -92,12 +92,23 @@ impl ClientLinks {
 }
 
 impl Failover {
+    /// Whether a client may be about to leave because of `+switch-master`. Those of the primary port get no such notice.
+    fn awaits_switch(&self, env: &Env, client: &Client) -> bool {
+        let identity = &client.identity;
+        let uses_primary_port = identity.is_forwarded
+            || identity.ends.local.is_some_and(|local| local.port() == env.config.group_primary_port);
+        !uses_primary_port
+            && identity.connected_ms < self.view.changed_ms
+            && env.now.steady_ms < self.view.changed_ms + SWITCH_NOTICE_MS
+    }
+
     /// Opens a forwarded client's link, or sends its commands. Returns false if the client cannot reach the primary.
     pub(super) fn advance_link(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
         let is_in_time = env.now.steady_ms < self.view.window.deadline_ms();
         let Some(upstream) = &mut client.upstream else { return true };
         let Some(link) = &upstream.link else {
-            let link = self.view.primary.as_ref().and_then(|primary| self.links.open(env, io, client, primary));
+            let primary = self.view.primary.as_ref().filter(|_| !self.awaits_switch(env, client));
+            let link = primary.and_then(|primary| self.links.open(env, io, client, primary));
             if let Some(upstream) = &mut client.upstream {
                 upstream.link = link;
             }

@@ -18,7 +18,7 @@ mod links;
 pub(super) mod resigning;
 mod routing;
 
-use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, SUBSCRIBER_GRACE_MS};
+use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS, SWITCH_NOTICE_MS};
 use super::pipeline::{Request, Step};
 use super::{Env, Shard, ShardIo};
 use crate::commands::Flags;
@@ -48,6 +48,8 @@ impl Window {
 pub(crate) struct PrimaryView {
     /// The serving primary.
     pub primary: Option<String>,
+    /// When `primary` last changed.
+    pub changed_ms: u64,
     /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
     pub gateways: Vec<String>,
     pub window: Window,
@@ -125,7 +127,7 @@ impl Failover {
             && client.upstream.is_none()
             && client.identity.connected_ms <= window.began_ms
             && self.view.primary.is_some();
-        let end_ms = if misses_events { window.began_ms + SUBSCRIBER_GRACE_MS } else { window.end_ms };
+        let end_ms = if misses_events { self.view.changed_ms + SWITCH_NOTICE_MS } else { window.end_ms };
         now_ms >= client.identity.connected_ms + MIN_CONNECTION_MS
             && now_ms >= if is_idle { end_ms } else { window.deadline_ms() }
     }
@@ -140,11 +142,17 @@ impl Failover {
         // Until the group has settled, a client of unknown purpose may yet subscribe.
         self.needs_check = self.view.primary.is_none() || self.has_just_handed_over(env);
         for connection in clients.iter_mut() {
-            let client = &connection.client;
+            let client = &mut connection.client;
+            // The client may have sent its held commands to the new primary itself.
+            if connection.input.ended && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
+                self.dismiss(client);
+            }
+            let is_early = self.view.primary.is_none()
+                || client.identity.connected_ms < self.view.changed_ms.max(self.view.window.end_ms);
             let needs_primary = match client.identity.purpose {
                 Purpose::ThisNode => false,
-                Purpose::Unknown => client.subscribed,
-                Purpose::Primary => client.replica_handover.is_none(),
+                Purpose::Unknown => client.subscribed && is_early,
+                Purpose::Primary | Purpose::Astray => client.replica_handover.is_none(),
             };
             let is_leaving = client.upstream.is_some() || client.paused_by.has(PauseReason::DISMISSED);
             if is_leaving || needs_primary && !env.serves_as_primary() {
@@ -163,16 +171,20 @@ fn is_owed_reply(client: &Client) -> bool {
 }
 
 impl Shard {
-    fn follows_primary(&self) -> bool {
-        self.replication.primary(&self.env).is_some_and(|primary| !primary.is_unknown())
-    }
-
     /// Returns which node a client that connects to the ordinary port now has come for.
     pub(in crate::shard) fn purpose_of_new_client(&self) -> Purpose {
-        if self.env.config.group.is_none() || self.follows_primary() && !self.failover.has_just_handed_over(&self.env) {
-            Purpose::ThisNode
-        } else if self.env.serves_as_primary() {
+        let Shard { env, failover, .. } = self;
+        if env.config.group.is_none() {
+            return Purpose::ThisNode;
+        }
+        let is_settled = failover.view.primary.is_some()
+            && env.now.steady_ms >= failover.view.changed_ms + STALE_ADDRESS_MS
+            && !failover.has_just_handed_over(env);
+        let imports = env.config.imports_from.is_some() && env.config.imports_from == self.replication.primary;
+        if env.serves_as_primary() {
             Purpose::Primary
+        } else if is_settled || imports {
+            Purpose::ThisNode
         } else {
             Purpose::Unknown
         }
@@ -208,12 +220,14 @@ impl Shard {
         }
         if self.env.lacks_quorum_for(traits) && !is_forwarded {
             // Other members may have a primary, which the client looks for only after a close.
-            self.failover.set_purpose(&self.env, client, Purpose::Primary);
+            let purpose = if client.identity.purpose == Purpose::Primary { Purpose::Primary } else { Purpose::Astray };
+            self.failover.set_purpose(&self.env, client, purpose);
             return None;
         }
         let may_be_misled = client.identity.purpose == Purpose::Unknown && !client.identity.follows_redirects;
         if may_be_misled && traits.may_propagate() {
-            self.failover.set_purpose(&self.env, client, Purpose::Primary);
+            let purpose = if forwards { Purpose::Primary } else { Purpose::Astray };
+            self.failover.set_purpose(&self.env, client, purpose);
         }
         let reads_from_primary = may_be_misled
             && forwards
@@ -229,8 +243,6 @@ impl Shard {
             // The next attempt is routed like the commands after it.
             self.clients.yield_turn(client);
             Some(Step::Wait)
-        } else if !self.follows_primary() && self.env.check_node_state(traits, false).is_err() {
-            None
         } else {
             Some(self.failover.dismiss(client))
         }

@@ -223,6 +223,6 @@ fn a_writer_that_connected_in_an_outage_does_not_stay_on_a_replica() {
     // It may have been elected for its data. Then it forwards for a while, and closes all its earlier clients.
     let has_led = group[0].log().contains("This primary resigns");
     writer.send(&["SET", "key", "1"]).unwrap();
-    assert_eq!(writer.read_to_end().unwrap(), if has_led { &b"+OK\r\n"[..] } else { b"" });
+    assert!(writer.read_to_end().unwrap().starts_with(if has_led { b"+OK" } else { b"-READONLY" }));
     assert!(has_led || reader.ok("GET key").is_nil());
 }
