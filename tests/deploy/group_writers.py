@@ -9,6 +9,7 @@ import itertools
 import os
 import select
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -30,9 +31,12 @@ class ErrorReply(Exception):
 
 
 class Connection:
-    def __init__(self, host: str, port: int, password: str) -> None:
-        with socket.create_connection((host, port), CONNECT_SECONDS) as stream:
-            stream.settimeout(REPLY_SECONDS)
+    def __init__(
+        self, host: str, port: int, password: str, tls: ssl.SSLContext | None = None, timeout: float = REPLY_SECONDS
+    ) -> None:
+        plain = socket.create_connection((host, port), CONNECT_SECONDS)
+        plain.settimeout(timeout)
+        with tls.wrap_socket(plain, server_hostname=host) if tls else plain as stream:
             self.file = stream.makefile("rwb")
         if password:
             self.call("AUTH", password)

@@ -1,0 +1,147 @@
+"""Runs the cells of redis-py, GLIDE for Python, redis-cli and memtier_benchmark."""
+
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any
+
+import redis
+from cell import PASSWORD, PREFIX, USER, Cell, Step, addresses, run_cells
+from redis.cache import CacheConfig
+from redis.cluster import ClusterNode, LoadBalancingStrategy
+
+PREFIXES = os.environ["LOAD_PREFIXES"].split(",")
+TIMEOUTS = os.environ["LOAD_TIMEOUTS"] == "yes"
+# It must be below the socket's timeout, which is 5 seconds by default.
+BLOCK_SECONDS = 1 if TIMEOUTS else 4
+LEASE_SECONDS = 600
+
+
+def connect(route: str, **extra: object) -> Any:
+    transport: dict[str, Any] = {"ssl": True} if os.environ.get("LOAD_TLS") == "yes" else {}
+    if TIMEOUTS:
+        transport |= {"socket_timeout": 2, "socket_connect_timeout": 2}
+    options: dict[str, Any] = {"username": USER, "password": PASSWORD, "decode_responses": True, **transport, **extra}
+    if route == "sentinel":
+        if TIMEOUTS:
+            transport |= {"socket_timeout": 0.5, "retry": None}
+        return redis.Sentinel(addresses(route), sentinel_kwargs=transport).master_for("cache", **options)
+    if route == "cluster":
+        return redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses(route)], **options)
+    return redis.Redis(*addresses(route)[0], **options)
+
+
+connect_once = cache(connect)
+connecting = threading.Lock()
+
+
+def lock(client: Any, cell: Cell, number: int) -> int:
+    with client.lock(f"{cell.key}.{number}", timeout=LEASE_SECONDS, blocking=False):
+        return number
+
+
+def append(push: Callable[[str, int], object], cell: Cell, number: int) -> int:
+    for prefix in PREFIXES:
+        push(prefix + cell.name, number)
+    return number
+
+
+def append_in_pipeline(client: Any, cell: Cell, number: int) -> int:
+    with client.pipeline() as pipeline:
+        append(pipeline.rpush, cell, number)
+        pipeline.execute()
+    return number
+
+
+def read_constants(client: Any, number: int) -> int:
+    if not all(client.get(prefix + "constant") for prefix in PREFIXES):
+        raise LookupError("nil for a key that exists")
+    return number
+
+
+def listen(receive: Callable[..., Any], cell: Cell, _number: int) -> None:
+    while message := receive(timeout=1):
+        if message["type"].endswith("message"):
+            cell.report(message["data"])
+
+
+def prepare_redis_py(cell: Cell) -> Step:
+    with connecting:
+        client = connect_once(cell.route)
+    match cell.work:
+        case "counter":
+            return lambda _: client.incr(cell.key)
+        case "lock":
+            return partial(lock, client, cell)
+        case "pop":
+            return lambda _: (client.blpop([cell.key], BLOCK_SECONDS) or [None])[-1]
+        case "publish":
+            return lambda _: client.publish(cell.key, "hello")
+        case "subscribe":
+            subscription = client.pubsub()
+            subscription.subscribe(PREFIX + "news")
+            return partial(listen, subscription.get_message, cell)
+        case "ssubscribe":
+            subscription = client.pubsub()
+            subscription.ssubscribe(PREFIX + "shard-news")
+            return partial(listen, subscription.get_sharded_message, cell)
+        case "cache":
+            caching = connect(cell.route, protocol=3, cache_config=CacheConfig())
+            return lambda _: caching.get(PREFIX + "version")
+        case "append":
+            return partial(append, client.rpush, cell)
+        case "pipeline":
+            return partial(append_in_pipeline, connect(cell.route), cell)
+        case "replica-read":
+            reader = connect(cell.route, load_balancing_strategy=LoadBalancingStrategy.ROUND_ROBIN_REPLICAS)
+            return partial(read_constants, reader)
+    raise ValueError(cell.name)
+
+
+def prepare_glide(cell: Cell) -> Step:
+    import glide_sync
+
+    nodes = [glide_sync.NodeAddress(*address) for address in addresses(cell.route)]
+    configuration = glide_sync.GlideClusterClientConfiguration(nodes, credentials=glide_sync.ServerCredentials(PASSWORD))
+    client = glide_sync.GlideClusterClient.create(configuration)
+    return partial(append, lambda key, number: client.rpush(key, [str(number)]), cell)
+
+
+def prepare_cli(cell: Cell) -> Step:
+    """Uses each program in turn. It also uses each primary port in turn, as a load balancer would."""
+    programs = os.environ["LOAD_CLIS"].split(",")
+    nodes = addresses(cell.route)[-1:] if cell.route == "cluster" else addresses(cell.route)
+
+    def push(key: str, number: int) -> None:
+        host, port = nodes[number % len(nodes)]
+        line = f"--no-auth-warning -a {PASSWORD} -c -h {host} -p {port} RPUSH {key} {number}"
+        program = programs[number % len(programs)]
+        done = subprocess.run([program, *line.split()], capture_output=True, text=True, check=False)
+        if not done.stdout.strip().isdigit():
+            raise RuntimeError(done.stdout + done.stderr)
+
+    return partial(append, push, cell)
+
+
+def prepare_memtier(cell: Cell) -> Step:
+    """Deletes the benchmark's keys in each round, and succeeds if it had written some again."""
+    client = connect(cell.route)
+    host, port = addresses(cell.route)[-1]
+    # --reconnect-on-error can crash it in cluster mode.
+    mode = "--cluster-mode -c 1" if cell.route == "cluster" else "--reconnect-on-error -c 4 --pipeline 4"
+    load = "-t 1 --rate-limiting 50 --test-time 3600 --ratio 1:1 --key-maximum 100"
+    subprocess.Popen(f"memtier_benchmark -s {host} -p {port} -a {PASSWORD} {mode} {load}".split(), stdout=sys.stderr)
+    keys = [f"memtier-{number}" for number in range(1, 101)]
+    if cell.route == "cluster":
+        # The events hit the slots around that of PREFIX.
+        keys = [key for key in keys if abs(client.keyslot(key) - client.keyslot(PREFIX)) <= 2000]
+    return lambda _: client.delete(*keys) or None
+
+
+LIBRARIES = {"redis-py": prepare_redis_py, "glide-py": prepare_glide, "redis-cli": prepare_cli, "memtier": prepare_memtier}
+
+if __name__ == "__main__":
+    run_cells(lambda cell: LIBRARIES[cell.client](cell))

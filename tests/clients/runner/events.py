@@ -1,0 +1,173 @@
+"""The events and their goals. Each hits the group that has the clients' keys.
+
+An event yields the moment from which a primary serves again. The runner then watches the clients, and resumes the event.
+Stopped nodes are restarted after the event, so clients must recover without them.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
+
+from group_writers import wait
+
+from .deployment import Deployment, peers_of
+from .feeder import Feeder
+from .hosts import set_cut
+
+# An old primary forwards commands for up to 10 seconds, and clients must also survive the end of that.
+HAND_OVER_SECONDS = 12
+MINORITY_SECONDS = 4
+
+
+@dataclass
+class Scene:
+    servers: Deployment
+    feeder: Feeder
+    # Speeds the clients up for a moment, so that they have commands in flight.
+    hurry: Callable[[], None]
+
+    def replace(self, primary: str, action: Callable[[], object]) -> float:
+        """Runs an action that ends the primary's role, and returns the moment from which its successor serves."""
+        self.hurry()
+        began = time.monotonic()
+        self.feeder.avoided = primary
+        action()
+        return self.feeder.await_primary(began, other_than=primary)
+
+    def move_slot(self, action: Callable[[], object]) -> float:
+        source = self.feeder.primary()
+        self.hurry()
+        began = time.monotonic()
+        action()
+        return self.feeder.await_primary(began, other_than=source)
+
+    def repair(self) -> None:
+        for host in self.servers.hosts:
+            if host not in self.servers.processes:
+                self.servers.start(host)
+        self.servers.settle()
+        self.feeder.avoided = None
+
+
+def failover(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    if scene.servers.is_cluster:
+        yield scene.replace(primary, lambda: scene.servers.ask(peers_of(primary)[0], "CLUSTER FAILOVER"))
+    elif scene.servers.has_sentinels:
+        yield from sentinel_failover(scene)
+    else:
+        yield scene.replace(primary, lambda: scene.servers.ask(primary, "FAILOVER"))
+
+
+def sentinel_failover(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    request = partial(scene.servers.ask_sentinel, peers_of(primary)[0], "SENTINEL FAILOVER cache")
+    yield scene.replace(primary, request)
+
+
+def terminate(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    yield scene.replace(primary, lambda: scene.servers.stop([primary], SIGTERM))
+
+
+def rolling_restart(scene: Scene) -> Iterator[float]:
+    for replica in peers_of(scene.feeder.primary()):
+        scene.servers.stop([replica], SIGTERM)
+        scene.repair()
+    yield time.monotonic()
+    yield from terminate(scene)
+
+
+def kill(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    yield scene.replace(primary, lambda: scene.servers.stop([primary], SIGKILL))
+
+
+def cut_off(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    others = [host for host in scene.servers.hosts if host != primary]
+    yield scene.replace(primary, lambda: set_cut(primary, others, True))
+    set_cut(primary, others, False)
+
+
+def lose_majority(scene: Scene) -> Iterator[float]:
+    """The old primary returns without its data, so it accepts clients first and then has to follow another member."""
+    primary = scene.feeder.primary()
+    replica = peers_of(primary)[0]
+    scene.servers.stop([replica], SIGTERM)
+    scene.servers.stop([primary], SIGKILL)
+    scene.servers.start(primary)
+    time.sleep(MINORITY_SECONDS)
+    scene.servers.start(replica)
+    yield scene.feeder.await_primary(time.monotonic())
+
+
+def freeze(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    yield scene.replace(primary, lambda: scene.servers.send(primary, SIGSTOP))
+    scene.servers.send(primary, SIGCONT)
+
+
+def transfer(scene: Scene) -> Iterator[float]:
+    servers = scene.servers
+    home = scene.feeder.primary()
+    away = next(host for host in servers.hosts if host != home and servers.ask(host, "ROLE")[0] == "master")
+    slots = f"{max(servers.slot - 2000, 0)} {max(servers.slot, 2000)}"
+    for source, target in ((home, away), (away, home)):
+        line = f"CLUSTER MIGRATESLOTS SLOTSRANGE {slots} NODE {servers.ask(target, 'CLUSTER MYID')}"
+        yield scene.move_slot(partial(wait, "the transfer starts", partial(servers.ask, source, line)))
+
+
+def series(scene: Scene) -> Iterator[float]:
+    is_cluster = scene.servers.is_cluster
+    for step in (failover, kill, transfer if is_cluster else sentinel_failover, terminate, kill):
+        for moment in step(scene):
+            # The client of a primary port needs its member back.
+            if not is_cluster:
+                scene.repair()
+            yield moment
+        scene.repair()
+
+
+def add_group(scene: Scene) -> Iterator[float]:
+    yield scene.move_slot(scene.servers.prepare_group())
+
+
+def remove_group(scene: Scene) -> Iterator[float]:
+    primary = scene.feeder.primary()
+    moment = scene.move_slot(lambda: scene.servers.remove_group(primary))
+    scene.servers.stop([*peers_of(primary), primary], SIGTERM)
+    yield moment
+
+
+@dataclass(frozen=True)
+class Event:
+    cause: Callable[[Scene], Iterator[float]]
+    topologies: str = "group cluster"
+    # Whether applications must see no error.
+    is_seamless: bool = False
+    limit_seconds: float = 5
+    watch_seconds: float = 3
+    needs_timeouts: bool = False
+    # Whether the route `primary` dials the primary's own port, instead of a replica's.
+    dials_primary: bool = False
+    is_default: bool = True
+
+
+EVENTS = {
+    "failover": Event(failover, is_seamless=True, watch_seconds=HAND_OVER_SECONDS),
+    "sentinel-failover": Event(
+        sentinel_failover, "group", is_seamless=True, watch_seconds=HAND_OVER_SECONDS, dials_primary=True
+    ),
+    "rolling-restart": Event(rolling_restart),
+    "kill": Event(kill),
+    "cut-off": Event(cut_off),
+    "majority": Event(lose_majority),
+    "freeze": Event(freeze, limit_seconds=10, needs_timeouts=True),
+    "transfer": Event(transfer, "cluster", is_seamless=True, is_default=False),
+    "series": Event(series, limit_seconds=60, is_default=False),
+    "add-group": Event(add_group, "cluster", is_seamless=True),
+    "remove-group": Event(remove_group, "cluster"),
+}
