@@ -30,13 +30,13 @@ CLIENTS = {
     "rueidis": Client("go", DIRECT, f"{BASICS} cache", "ssubscribe"),
     "ioredis": Client("node", DIRECT, BASICS, "ssubscribe"),
     "bullmq": Client("node", DIRECT, "add-job worker"),
-    "node-redis": Client("node", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
+    "node-redis": Client("node.redis", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
     "glide": Client("node", "primary cluster", BASICS, "ssubscribe"),
     "redis-py": Client("python", DIRECT, f"{BASICS} cache append", "ssubscribe pipeline replica-read"),
     "glide-py": Client("python", "cluster", "append", is_default=False),
     "redis-cli": Client("python", "primary cluster", "append", is_default=False),
     "memtier": Client("python", "primary cluster", "benchmark", is_default=False),
-    "celery": Client("celery", "sentinel", "enqueue worker", is_default=False),
+    "celery": Client("python.celery", "sentinel", "enqueue worker", is_default=False),
     "sidekiq": Client("ruby", "sentinel", "enqueue worker", is_default=False),
 }
 

@@ -18,12 +18,17 @@ from .hosts import run
 SOURCES = Path(__file__).parents[1]
 BUILT = SOURCES.parents[1] / os.environ.get("CARGO_TARGET_DIR", "target") / "clients"
 JVM = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xms256m"]
+# Every event starts a new JVM, so start-up time matters.
+JVM.append("-Xverify:none")
+# A name begins with the part that build.sh installs.
 COMMANDS = {
     "java": [*JVM, "-cp", f"{BUILT}/java/classes:{SOURCES}/java:{BUILT}/java/lib/*", "load.Load"],
     "go": [f"{BUILT}/go/load"],
     "node": ["node", f"{SOURCES}/node/load.js"],
+    # node-redis blocks its thread for a long time when it creates a client, which would delay the other libraries.
+    "node.redis": ["node", f"{SOURCES}/node/load.js"],
     "python": [sys.executable, "-B", f"{SOURCES}/python/load.py"],
-    "celery": [sys.executable, "-B", f"{SOURCES}/python/celery_load.py"],
+    "python.celery": [sys.executable, "-B", f"{SOURCES}/python/celery_load.py"],
     "ruby": ["ruby", f"{SOURCES}/ruby/load.rb"],
 }
 # The time that an invalidation may take.
@@ -33,7 +38,7 @@ FIRST_CHECK_SECONDS = 1.0
 
 
 def build(cells: list[Cell]) -> None:
-    parts = {CLIENTS[cell.client].program.replace("celery", "python") for cell in cells}
+    parts = {CLIENTS[cell.client].program.partition(".")[0] for cell in cells}
     parts |= {cell.route for cell in cells} & {"haproxy"}
     subprocess.run([SOURCES / "build.sh", "network", *sorted(parts)], stdout=sys.stderr, check=True)
 
