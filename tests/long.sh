@@ -12,6 +12,7 @@
 #   group       Groups of real processes under random faults until 500 failovers, impaired, damaged, and under load.
 #   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
+#   libraries   Real client libraries and HAProxy through failovers, on a release build. See tests/clients/README.md.
 #   epoll       The suites that start a server, with the epoll driver.
 #   kernels     The release build in an emulated machine, on each kernel image in BASALT_KERNELS or else in /boot.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
@@ -23,7 +24,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients epoll kernels asan miri)
+all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients libraries epoll kernels asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -136,6 +137,15 @@ check_clients() {
             summary+=("$(printf '%-28s %s' "clients: $shards, container" "skipped: needs Docker")")
         fi
     done
+}
+
+check_libraries() {
+    local suite=(tests/clients/run.sh "${CARGO_TARGET_DIR:-target}/release/basalt")
+    step "libraries: build" cargo build --release
+    step "libraries: lints" .ci/lint-scripts --all
+    step "libraries: defaults" "${suite[@]}"
+    step "libraries: TLS and a user" "${suite[@]}" --secure
+    step "libraries: series" "${suite[@]}" --events transfer,series --clients redis-py,glide-py,redis-cli,memtier,celery,sidekiq
 }
 
 # Usage: suite_steps NAME [VARIABLE=VALUE...]

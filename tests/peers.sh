@@ -9,8 +9,7 @@
 # REDISBLOOM_MODULE and REJSON_MODULE name the files of those two modules for Redis 8.8. Without them, the tests that
 # compare with the modules report that they are skipped.
 #
-# Without arguments it then runs real clients against a cluster of groups, which needs:
-#   pip install redis valkey-glide-sync
+# Without arguments it then runs the Python and command-line clients of tests/clients against a cluster of groups.
 set -eu
 cd "$(dirname "$0")/.."
 : "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"
@@ -19,6 +18,7 @@ status=0
 cargo test --no-fail-fast --test cluster --test differential --test replication --test server -- --ignored peers:: "$@" ||
     status=1
 if [ $# -eq 0 ]; then
-    tests/group/test_cluster_clients.py "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" || status=1
+    tests/clients/run.sh "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" --routes cluster \
+        --events transfer,series --clients redis-py,glide-py,redis-cli,memtier --directive 'group-timeout 3000' || status=1
 fi
 exit "$status"

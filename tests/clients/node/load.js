@@ -124,10 +124,11 @@ async function nodeRedis(route, nodes) {
       return async () => (await own.blPop(cell.key, BLOCK_SECONDS))?.element;
     },
     async subscribe(cell) {
-      await (await connect()).subscribe(`${PREFIX}news`, cell.report);
+      const subscriber = route === 'sentinel' || route === 'cluster' ? redis : await connect();
+      await subscriber.subscribe(`${PREFIX}news`, cell.report);
     },
     async ssubscribe(cell) {
-      await (await connect()).sSubscribe(`${PREFIX}shard-news`, cell.report);
+      await redis.sSubscribe(`${PREFIX}shard-news`, cell.report);
     },
     async cache() {
       const own = await connect({ RESP: 3, clientSideCache: {} });

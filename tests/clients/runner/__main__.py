@@ -6,6 +6,7 @@ A table shows each cell's longest outage while a primary served, in seconds, and
 
 import argparse
 import itertools
+import shutil
 import signal
 import sys
 import tempfile
@@ -58,6 +59,9 @@ def parse_options() -> argparse.Namespace:
     options.ordinary |= "basalt" not in hosts.run(options.binary, "--version").lower()
     if options.ordinary:
         options.routes = [route for route in options.routes if route != "primary"]
+    if "memtier" in options.clients and not shutil.which("memtier_benchmark"):
+        print("partly skipped: memtier: memtier_benchmark is not on the PATH")
+        options.clients.remove("memtier")
     options.topologies = [t for t in ("group", "cluster") if choose_cells(options, t) and choose_events(options, t)]
     if not options.topologies:
         parser.error("the filters leave nothing to run")

@@ -30,7 +30,7 @@ CLIENTS = {
     "rueidis": Client("go", DIRECT, f"{BASICS} cache", "ssubscribe"),
     "ioredis": Client("node", DIRECT, BASICS, "ssubscribe"),
     "bullmq": Client("node", DIRECT, "add-job worker"),
-    "node-redis": Client("node.redis", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
+    "node-redis": Client("node", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
     "glide": Client("node", "primary cluster", BASICS, "ssubscribe"),
     "redis-py": Client("python", DIRECT, f"{BASICS} cache append", "ssubscribe pipeline replica-read"),
     "glide-py": Client("python", "cluster", "append", is_default=False),
@@ -56,6 +56,11 @@ class Cell:
     @property
     def name(self) -> str:
         return f"{self.client}/{self.route}/{self.work}"
+
+    @property
+    def program(self) -> str:
+        # This client blocks its thread for seconds while it reconnects, which would delay the other libraries.
+        return "node.sentinel" if self.name.startswith("node-redis/sentinel/") else CLIENTS[self.client].program
 
     def works(self, now: float) -> bool:
         since = now - STEADY_SECONDS

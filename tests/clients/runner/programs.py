@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from .cells import CLIENTS, Cell
+from .cells import Cell
 from .deployment import PASSWORD
 from .feeder import Feeder
 from .hosts import run
@@ -25,8 +25,7 @@ COMMANDS = {
     "java": [*JVM, "-cp", f"{BUILT}/java/classes:{SOURCES}/java:{BUILT}/java/lib/*", "load.Load"],
     "go": [f"{BUILT}/go/load"],
     "node": ["node", f"{SOURCES}/node/load.js"],
-    # node-redis blocks its thread for a long time when it creates a client, which would delay the other libraries.
-    "node.redis": ["node", f"{SOURCES}/node/load.js"],
+    "node.sentinel": ["node", f"{SOURCES}/node/load.js"],
     "python": [sys.executable, "-B", f"{SOURCES}/python/load.py"],
     "python.celery": [sys.executable, "-B", f"{SOURCES}/python/celery_load.py"],
     "ruby": ["ruby", f"{SOURCES}/ruby/load.rb"],
@@ -38,7 +37,7 @@ FIRST_CHECK_SECONDS = 1.0
 
 
 def build(cells: list[Cell]) -> None:
-    parts = {CLIENTS[cell.client].program.partition(".")[0] for cell in cells}
+    parts = {cell.program.partition(".")[0] for cell in cells}
     parts |= {cell.route for cell in cells} & {"haproxy"}
     subprocess.run([SOURCES / "build.sh", "network", *sorted(parts)], stdout=sys.stderr, check=True)
 
@@ -73,7 +72,7 @@ class Programs:
             self.spawn("haproxy", ["haproxy", "-db", "-f", f"{SOURCES}/haproxy.cfg"], [])
             time.sleep(FIRST_CHECK_SECONDS)
         for program, command in COMMANDS.items():
-            if own := [cell for cell in cells if CLIENTS[cell.client].program == program]:
+            if own := [cell for cell in cells if cell.program == program]:
                 self.spawn(program, command + [cell.name for cell in own], own)
 
     def spawn(self, name: str, command: list[str], cells: list[Cell]) -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from group_writers import wait
 
-from .cells import CLIENTS, Cell
+from .cells import Cell
 from .deployment import PASSWORD, PORT, PRIMARY_PORT, SENTINEL_PORT, Deployment, address, peers_of
 from .events import EVENTS, Scene
 from .feeder import Feeder
@@ -56,7 +56,7 @@ class Trial:
             "LOAD_TIMEOUTS": "yes" if self.event.needs_timeouts or self.options.timeouts else "no",
         }
         if self.servers.is_secure:
-            needs_java = any(CLIENTS[cell.client].program == "java" for cell in self.cells)
+            needs_java = any(cell.program == "java" for cell in self.cells)
             settings |= {"LOAD_TLS": "yes", "LOAD_USER": "app"} | trust(self.servers.folder / "ca.crt", needs_java)
         return settings
 

@@ -1,4 +1,4 @@
-//! redis-rs's cluster client, with its default settings. `tests/group/test_cluster_clients.py` runs other clients.
+//! redis-rs's cluster client, with its default settings. `tests/clients` runs other clients.
 
 use super::{SLOT_B, fail_over, members, start};
 use crate::common::wait_until;
