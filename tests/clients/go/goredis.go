@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -37,10 +38,17 @@ func prepareGoRedis(c cell) (step, error) {
 	client, err := shared(c, connectGoRedis)
 	key := prefix + c.name
 	listen := func(subscription *redis.PubSub) (any, error) {
-		for message := range subscription.Channel() {
-			c.report(message.Payload, nil)
+		defer subscription.Close()
+		for {
+			select {
+			case message := <-subscription.Channel():
+				c.report(message.Payload, nil)
+			case <-time.After(timeout):
+				if hasTimeouts {
+					return nil, errors.New("silent subscription")
+				}
+			}
 		}
-		return nil, subscription.Close()
 	}
 	return func(ctx context.Context, round int) (any, error) {
 		switch c.work {

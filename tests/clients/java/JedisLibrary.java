@@ -2,6 +2,7 @@ package load;
 
 import static load.Load.*;
 
+import java.time.Duration;
 import java.util.LinkedHashSet;
 import java.util.List;
 import redis.clients.jedis.*;
@@ -28,16 +29,21 @@ final class JedisLibrary implements Library {
         if (cache != null) {
             config.resp3();
         }
+        var pool = new ConnectionPoolConfig();
         if (TIMEOUTS) {
+            pool.setTestOnBorrow(cache == null);
+            pool.setTimeBetweenEvictionRuns(Duration.ofSeconds(1));
             config.blockingSocketTimeoutMillis((int) TIMEOUT.toMillis());
         }
         var builder = switch (route) {
             case "sentinel" -> RedisSentinelClient.builder().masterName("cache").sentinels(new LinkedHashSet<>(nodes))
                     .sentinelClientConfig(transport().build());
-            case "cluster" -> RedisClusterClient.builder().nodes(new LinkedHashSet<>(nodes));
+            case "cluster" -> RedisClusterClient.builder().nodes(new LinkedHashSet<>(nodes))
+                    .topologyRefreshPeriod(TIMEOUTS ? TIMEOUT : null);
             default -> RedisClient.builder().hostAndPort(nodes.get(0));
         };
         builder.clientConfig(config.build());
+        builder.poolConfig(pool);
         builder.cacheConfig(cache);
         return builder.build();
     }
@@ -48,7 +54,8 @@ final class JedisLibrary implements Library {
             case "counter" -> round -> redis.incr(cell.key());
             case "lock" -> round -> {
                 String key = cell.key() + "." + round;
-                check(redis.set(key, "me", new SetParams().nx().px(LEASE.toMillis())) != null, "a free lock was refused");
+                String reply = redis.set(key, "me", new SetParams().nx().px(LEASE.toMillis()));
+                check(reply != null, "a free lock was refused");
                 redis.eval(UNLOCK, 1, key, "me");
                 return round;
             };

@@ -13,6 +13,7 @@ import io.lettuce.core.cluster.api.sync.RedisClusterCommands;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
 import java.util.List;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Supplier;
 
 final class LettuceLibrary implements Library {
@@ -70,31 +71,31 @@ final class LettuceLibrary implements Library {
                 };
             }
             case "publish" -> round -> redis.publish(cell.key(), "hello");
-            case "subscribe" -> {
-                listen(cell).sync().subscribe(PREFIX + "news");
-                yield null;
-            }
-            case "ssubscribe" -> {
-                listen(cell).sync().ssubscribe(PREFIX + "shard-news");
-                yield null;
-            }
+            case "subscribe", "ssubscribe" -> round -> listen(cell);
             default -> throw new IllegalArgumentException(cell.name());
         };
     }
 
-    private StatefulRedisPubSubConnection<String, String> listen(Cell cell) {
-        var connection = subscribers.get();
-        connection.addListener(new RedisPubSubAdapter<>() {
-            @Override
-            public void message(String channel, String message) {
-                cell.report(message);
-            }
+    private Object listen(Cell cell) throws InterruptedException {
+        var messages = new LinkedBlockingQueue<>();
+        try (var connection = subscribers.get()) {
+            connection.addListener(new RedisPubSubAdapter<>() {
+                @Override
+                public void message(String channel, String message) {
+                    messages.add(message);
+                }
 
-            @Override
-            public void smessage(String channel, String message) {
-                cell.report(message);
+                @Override
+                public void smessage(String channel, String message) {
+                    messages.add(message);
+                }
+            });
+            if (cell.work().equals("subscribe")) {
+                connection.sync().subscribe(PREFIX + "news");
+            } else {
+                connection.sync().ssubscribe(PREFIX + "shard-news");
             }
-        });
-        return connection;
+            return relay(messages, cell);
+        }
     }
 }

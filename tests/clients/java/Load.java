@@ -4,7 +4,9 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
 
 /** Runs the cells of the Java clients. ../README.md describes the arguments and the output. */
 public final class Load {
@@ -70,6 +72,17 @@ public final class Load {
     static void check(boolean condition, String failure) {
         if (!condition) {
             throw new IllegalStateException(failure);
+        }
+    }
+
+    /** Reports a subscription's messages. With timeouts it returns after a silence, so that the caller subscribes anew. */
+    static Object relay(BlockingQueue<Object> messages, Cell cell) throws InterruptedException {
+        while (true) {
+            Object message = TIMEOUTS ? messages.poll(TIMEOUT.toSeconds(), TimeUnit.SECONDS) : messages.take();
+            if (message == null) {
+                return null;
+            }
+            cell.report(message);
         }
     }
 

@@ -2,6 +2,7 @@ package load;
 
 import static load.Load.*;
 
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import org.redisson.Redisson;
@@ -11,6 +12,7 @@ import org.redisson.api.options.LocalCachedMapOptions;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.BaseConfig;
 import org.redisson.config.Config;
+import org.redisson.config.ConstantDelay;
 
 final class RedissonLibrary implements Library {
     /** The time that an invalidation may take. */
@@ -29,8 +31,10 @@ final class RedissonLibrary implements Library {
             default -> config.useSingleServer().setAddress(urls[0]);
         };
         if (TIMEOUTS) {
-            servers.setTimeout((int) TIMEOUT.toMillis());
-            servers.setConnectTimeout((int) TIMEOUT.toMillis());
+            servers.setTimeout(1000);
+            servers.setConnectTimeout(1000);
+            servers.setRetryDelay(new ConstantDelay(Duration.ofMillis(300)));
+            servers.setPingConnectionInterval(2000);
             if (route.equals("cluster")) {
                 config.useClusterServers().setScanInterval(1000);
             }

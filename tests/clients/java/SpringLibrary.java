@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.LinkedBlockingQueue;
 import org.springframework.boot.data.redis.autoconfigure.DataRedisAutoConfiguration;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.core.env.MapPropertySource;
@@ -20,7 +21,8 @@ final class SpringLibrary implements Library {
 
     SpringLibrary(String route, List<String> addresses) {
         var context = new AnnotationConfigApplicationContext();
-        context.getEnvironment().getPropertySources().addFirst(new MapPropertySource("load", properties(route, addresses)));
+        var properties = new MapPropertySource("load", properties(route, addresses));
+        context.getEnvironment().getPropertySources().addFirst(properties);
         context.register(DataRedisAutoConfiguration.class);
         context.refresh();
         redis = context.getBean(StringRedisTemplate.class);
@@ -62,14 +64,20 @@ final class SpringLibrary implements Library {
             };
             case "pop" -> round -> redis.opsForList().leftPop(cell.key(), Duration.ofSeconds(BLOCK_SECONDS));
             case "publish" -> round -> redis.convertAndSend(cell.key(), "hello");
-            case "subscribe" -> {
+            case "subscribe" -> round -> {
+                var messages = new LinkedBlockingQueue<>();
                 var listeners = new RedisMessageListenerContainer();
                 listeners.setConnectionFactory(redis.getRequiredConnectionFactory());
-                listeners.addMessageListener((message, pattern) -> cell.report(message), new ChannelTopic(PREFIX + "news"));
+                listeners.addMessageListener((message, pattern) -> messages.add(message),
+                        new ChannelTopic(PREFIX + "news"));
                 listeners.afterPropertiesSet();
-                listeners.start();
-                yield null;
-            }
+                try {
+                    listeners.start();
+                    return relay(messages, cell);
+                } finally {
+                    listeners.stop();
+                }
+            };
             default -> throw new IllegalArgumentException(cell.name());
         };
     }

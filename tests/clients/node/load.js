@@ -99,7 +99,8 @@ async function connectNodeRedis(route, nodes, extra = {}) {
     const connections = { nodeClientOptions: options, sentinelClientOptions: transport };
     client = createSentinel({ name: 'cache', sentinelRootNodes: nodes, ...connections, ...extra });
   } else if (route === 'cluster') {
-    client = createCluster({ rootNodes: nodes.map((socket) => ({ socket })), defaults: options, ...extra });
+    const refresh = TIMEOUTS && { topologyRefreshOnReconnectionAttemptStrategy: 500 };
+    client = createCluster({ rootNodes: nodes.map((socket) => ({ socket })), defaults: options, ...refresh, ...extra });
   } else {
     client = createClient({ ...options, socket: { ...nodes[0], ...options.socket }, ...extra });
   }

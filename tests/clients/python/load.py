@@ -27,7 +27,7 @@ def connect(route: str, **extra: object) -> Any:
     options: dict[str, Any] = {"username": USER, "password": PASSWORD, "decode_responses": True, **transport, **extra}
     if route == "sentinel":
         if TIMEOUTS:
-            transport |= {"socket_timeout": 0.5, "retry": None}
+            transport["socket_timeout"] = 0.5
         return redis.Sentinel(addresses(route), sentinel_kwargs=transport).master_for("cache", **options)
     if route == "cluster":
         return redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses(route)], **options)
@@ -62,10 +62,33 @@ def read_constants(client: Any, number: int) -> int:
     return number
 
 
-def listen(receive: Callable[..., Any], cell: Cell, _number: int) -> None:
-    while message := receive(timeout=1):
+def read_cached(client: Any, number: int) -> object:
+    if TIMEOUTS and number % 5 == 0:
+        # A cache hit sends nothing, so only an uncached command notices a frozen primary.
+        client.ttl(PREFIX + "version")
+    return client.get(PREFIX + "version")
+
+
+def subscribe(client: Any, cell: Cell) -> tuple[Any, Callable[..., Any]]:
+    """Returns the subscription, and its method that receives a message."""
+    subscription = client.pubsub()
+    if cell.work == "subscribe":
+        subscription.subscribe(PREFIX + "news")
+        return subscription, subscription.get_message
+    subscription.ssubscribe(PREFIX + "shard-news")
+    return subscription, subscription.get_sharded_message
+
+
+def listen_until_silence(receive: Callable[..., Any], cell: Cell) -> None:
+    while message := receive(timeout=2):
         if message["type"].endswith("message"):
             cell.report(message["data"])
+
+
+def listen_anew(client: Any, cell: Cell, _number: int) -> None:
+    subscription, receive = subscribe(client, cell)
+    with subscription:
+        listen_until_silence(receive, cell)
 
 
 def prepare_redis_py(cell: Cell) -> Step:
@@ -80,17 +103,14 @@ def prepare_redis_py(cell: Cell) -> Step:
             return lambda _: (client.blpop([cell.key], BLOCK_SECONDS) or [None])[-1]
         case "publish":
             return lambda _: client.publish(cell.key, "hello")
-        case "subscribe":
-            subscription = client.pubsub()
-            subscription.subscribe(PREFIX + "news")
-            return partial(listen, subscription.get_message, cell)
-        case "ssubscribe":
-            subscription = client.pubsub()
-            subscription.ssubscribe(PREFIX + "shard-news")
-            return partial(listen, subscription.get_sharded_message, cell)
+        case "subscribe" | "ssubscribe" if TIMEOUTS:
+            return partial(listen_anew, client, cell)
+        case "subscribe" | "ssubscribe":
+            _, receive = subscribe(client, cell)
+            return lambda _: listen_until_silence(receive, cell)
         case "cache":
             caching = connect(cell.route, protocol=3, cache_config=CacheConfig())
-            return lambda _: caching.get(PREFIX + "version")
+            return partial(read_cached, caching)
         case "append":
             return partial(append, client.rpush, cell)
         case "pipeline":
@@ -105,7 +125,8 @@ def prepare_glide(cell: Cell) -> Step:
     import glide_sync
 
     nodes = [glide_sync.NodeAddress(*address) for address in addresses(cell.route)]
-    configuration = glide_sync.GlideClusterClientConfiguration(nodes, credentials=glide_sync.ServerCredentials(PASSWORD))
+    login = glide_sync.ServerCredentials(PASSWORD)
+    configuration = glide_sync.GlideClusterClientConfiguration(nodes, credentials=login)
     client = glide_sync.GlideClusterClient.create(configuration)
     return partial(append, lambda key, number: client.rpush(key, [str(number)]), cell)
 
@@ -141,7 +162,12 @@ def prepare_memtier(cell: Cell) -> Step:
     return lambda _: client.delete(*keys) or None
 
 
-LIBRARIES = {"redis-py": prepare_redis_py, "glide-py": prepare_glide, "redis-cli": prepare_cli, "memtier": prepare_memtier}
+CLIENTS = {
+    "redis-py": prepare_redis_py,
+    "glide-py": prepare_glide,
+    "redis-cli": prepare_cli,
+    "memtier": prepare_memtier,
+}
 
 if __name__ == "__main__":
-    run_cells(lambda cell: LIBRARIES[cell.client](cell))
+    run_cells(lambda cell: CLIENTS[cell.client](cell))

@@ -49,6 +49,7 @@ class Cell:
     successes: list[float] = field(default_factory=list)
     values: list[int] = field(default_factory=list)
     errors: list[tuple[float, str]] = field(default_factory=list)
+    has_timeouts: bool = False
     has_started: bool = False
     has_recovered: bool = True
     outage: float = 0.0

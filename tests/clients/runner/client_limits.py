@@ -3,6 +3,8 @@
 import re
 from dataclasses import dataclass
 
+from .cells import Cell
+
 
 @dataclass(frozen=True)
 class Limit:
@@ -15,9 +17,13 @@ class Limit:
     remedy: str
     # A pattern for the finding's text.
     finding: str = "recovered late|did not recover"
+    # Whether --timeouts applies the remedy, and must therefore meet the goal.
+    ends_with_timeouts: bool = True
 
-    def covers(self, cell: str, event: str, finding: str) -> bool:
-        return all(map(re.fullmatch, (self.cells, self.events, self.finding), (cell, event, finding)))
+    def covers(self, cell: Cell, event: str, finding: str) -> bool:
+        if cell.has_timeouts and self.ends_with_timeouts:
+            return False
+        return all(map(re.fullmatch, (self.cells, self.events, self.finding), (cell.name, event, finding)))
 
 
 LIMITS: dict[str, Limit] = {}

@@ -33,6 +33,9 @@ class Trial:
         self.event = EVENTS[name]
         self.cells = cells
         self.options = options
+        self.has_timeouts = self.event.needs_timeouts or options.timeouts
+        for cell in cells:
+            cell.has_timeouts = self.has_timeouts
         self.prefix = f"{servers.tag}{name}."
         self.prefixes = [self.prefix, *(f"{tag}{name}." for tag in SPREAD_TAGS if servers.is_cluster)]
         self.feeder = Feeder(servers, self.prefix, [cell.name for cell in cells if cell.work == "pop"])
@@ -53,7 +56,7 @@ class Trial:
             "LOAD_PREFIXES": ",".join(self.prefixes),
             "LOAD_CLIS": ",".join(command_line_clients()),
             "LOAD_PASSWORD": PASSWORD,
-            "LOAD_TIMEOUTS": "yes" if self.event.needs_timeouts or self.options.timeouts else "no",
+            "LOAD_TIMEOUTS": "yes" if self.has_timeouts else "no",
         }
         if self.servers.is_secure:
             needs_java = any(cell.program == "java" for cell in self.cells)
@@ -93,18 +96,18 @@ class Trial:
         time.sleep(self.options.pace / 1000)
         threading.Timer(HURRY_SECONDS, self.programs.set_pace, [self.options.pace]).start()
 
-    def watch(self, serving_since: float) -> None:
-        """Waits until each cell works, or has clearly missed the limit."""
+    def watch(self, since: float) -> None:
+        """Waits until each cell works or has clearly missed the limit, which counts from `since`."""
         cells = [cell for cell in self.cells if cell.has_started]
         patience = self.event.limit_seconds + self.options.patience
         time.sleep(self.event.watch_seconds)
         now = time.monotonic()
         deadline = now + patience
-        while now < deadline and not all(c.works(now) or c.longest_outage(serving_since, now) > patience for c in cells):
+        while now < deadline and any(not c.works(now) and c.longest_outage(since, now) < patience for c in cells):
             time.sleep(POLL_SECONDS)
             now = time.monotonic()
         for cell in cells:
-            cell.outage = max(cell.outage, cell.longest_outage(serving_since, now))
+            cell.outage = max(cell.outage, cell.longest_outage(since, now))
             cell.has_recovered = cell.works(now)
 
     def observations(self, cell: Cell) -> Iterator[Finding]:

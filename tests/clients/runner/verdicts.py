@@ -35,7 +35,7 @@ class Finding:
         allows_errors = not EVENTS[event].is_seamless or self.cell.work.endswith("subscribe")
         if self.kind is Kind.REMARK or (self.kind is Kind.ERROR and allows_errors):
             return "seen"
-        names = (name for name, limit in LIMITS.items() if limit.covers(self.cell.name, event, self.text))
+        names = (name for name, limit in LIMITS.items() if limit.covers(self.cell, event, self.text))
         return next((f"known:{name}" for name in names), "MISS")
 
 
