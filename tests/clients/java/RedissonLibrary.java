@@ -34,6 +34,7 @@ final class RedissonLibrary implements Library {
             servers.setTimeout(1000);
             servers.setConnectTimeout(1000);
             servers.setRetryDelay(new ConstantDelay(Duration.ofMillis(300)));
+            servers.setRetryAttempts(1);
             servers.setPingConnectionInterval(2000);
             if (route.equals("cluster")) {
                 config.useClusterServers().setScanInterval(1000);
