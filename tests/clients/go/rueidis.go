@@ -17,6 +17,7 @@ func connectRueidis(c cell) (rueidis.Client, error) {
 		options.InitAddress = options.InitAddress[:1]
 	}
 	if hasTimeouts {
+		options.AlwaysPipelining = true
 		options.ConnWriteTimeout = timeout
 		options.Dialer.Timeout = timeout
 		options.Sentinel.Dialer = options.Dialer

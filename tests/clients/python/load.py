@@ -71,8 +71,10 @@ def read_cached(client: Any, number: int) -> object:
 
 def subscribe(client: Any, cell: Cell) -> tuple[Any, Callable[..., Any]]:
     """Returns the subscription, and its method that receives a message."""
-    subscription = client.pubsub()
-    if cell.work == "subscribe":
+    # The events spare the last node.
+    host, port = addresses(cell.route)[-1]
+    subscription = client.pubsub(host=host, port=port) if cell.work == "remote-subscribe" else client.pubsub()
+    if cell.work != "ssubscribe":
         subscription.subscribe(PREFIX + "news")
         return subscription, subscription.get_message
     subscription.ssubscribe(PREFIX + "shard-news")
@@ -103,9 +105,11 @@ def prepare_redis_py(cell: Cell) -> Step:
             return lambda _: (client.blpop([cell.key], BLOCK_SECONDS) or [None])[-1]
         case "publish":
             return lambda _: client.publish(cell.key, "hello")
+        case "spublish":
+            return lambda _: client.spublish(cell.key, "hello")
         case "subscribe" | "ssubscribe" if TIMEOUTS:
             return partial(listen_anew, client, cell)
-        case "subscribe" | "ssubscribe":
+        case "subscribe" | "ssubscribe" | "remote-subscribe":
             _, receive = subscribe(client, cell)
             return lambda _: listen_until_silence(receive, cell)
         case "cache":

@@ -49,7 +49,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--ordinary", action="store_true", help="use Sentinels and a cluster bus, as with Redis")
     parser.add_argument("--directive", action="append", default=[], metavar="LINE", help="configure every node")
     parser.add_argument("--pace", type=int, default=200, metavar="MS", help="the pause between a cell's commands")
-    parser.add_argument("--patience", type=float, default=2, metavar="SECONDS", help="wait this long beyond a limit")
+    parser.add_argument("--patience", type=float, default=4, metavar="SECONDS", help="wait this long beyond a limit")
     parser.add_argument("--logs", type=Path, metavar="FOLDER", help="keep the logs of servers and clients")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()

@@ -32,7 +32,9 @@ CLIENTS = {
     "bullmq": Client("node", DIRECT, "add-job worker"),
     "node-redis": Client("node", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
     "glide": Client("node", "primary cluster", BASICS, "ssubscribe"),
-    "redis-py": Client("python", DIRECT, f"{BASICS} cache append", "ssubscribe pipeline replica-read"),
+    "redis-py": Client(
+        "python", DIRECT, f"{BASICS} cache append", "ssubscribe spublish remote-subscribe pipeline replica-read"
+    ),
     "glide-py": Client("python", "cluster", "append", is_default=False),
     "redis-cli": Client("python", "primary cluster", "append", is_default=False),
     "memtier": Client("python", "primary cluster", "benchmark", is_default=False),

@@ -11,7 +11,7 @@ class Limit:
     # Patterns for `client/route/work` and for the event's name.
     cells: str
     events: str
-    # The place in the pinned version's source, and what the client does there.
+    # The place in the client's source, and what the client does there.
     source: str
     # deploy/manual/clients.md gives the same advice.
     remedy: str
@@ -26,4 +26,57 @@ class Limit:
         return all(map(re.fullmatch, (self.cells, self.events, self.finding), (cell.name, event, finding)))
 
 
-LIMITS: dict[str, Limit] = {}
+LIMITS = {
+    "lettuce-frozen": Limit(
+        "(spring|lettuce)/sentinel/.*",
+        "freeze",
+        source="RedisClient.lookupRedis runs only to connect, and a command's timeout closes no connection.",
+        remedy="Use the primary port or HAProxy.",
+        ends_with_timeouts=False,
+    ),
+    "lettuce-dead-node": Limit(
+        "(spring|lettuce)/cluster/.*",
+        "kill",
+        source="PooledClusterConnectionProvider.isStale keeps a listed node's connection, with its queued commands.",
+        remedy="Set a command timeout and a periodic refresh.",
+    ),
+    "lettuce-shard-channel": Limit(
+        "lettuce/cluster/ssubscribe",
+        "rolling-restart|cut-off|majority|add-group|remove-group|transfer|series",
+        source="StatefulRedisPubSubConnectionImpl.resubscribe tries once, on the same node.",
+        remedy="Subscribe anew after a silence.",
+    ),
+    "jedis-cache": Limit(
+        "jedis/(primary|cluster)/cache",
+        "kill|majority",
+        source="CacheConnection.validateEntry reads only the bytes that have arrived, and so misses a close.",
+        remedy="Let the pool test idle connections every second.",
+    ),
+    "redisson-waits": Limit(
+        "redisson/(sentinel|cluster)/.*",
+        "kill|cut-off|majority",
+        source="RedisExecutor waits 3 s for a lost reply and then retries. ClusterServersConfig.scanInterval is 5 s.",
+        remedy="Lower timeout, retryDelay and scanInterval.",
+        finding="recovered late",
+    ),
+    "node-redis-refresh": Limit(
+        "node-redis/cluster/.*",
+        "kill|rolling-restart|remove-group",
+        source="cluster-reconnection-tracker.js reloads the slots only after 5 s of failed connections.",
+        remedy="Lower topologyRefreshOnReconnectionAttemptStrategy.",
+        finding="recovered late",
+    ),
+    "glide-frozen": Limit(
+        "glide/cluster/.*",
+        "freeze",
+        source="periodic_topology_check in cluster_async/mod.rs reloads the slots at most every 15 to 30 s.",
+        remedy="There is no setting. Create a new client after repeated timeouts.",
+        ends_with_timeouts=False,
+    ),
+    "redis-py-subscriber": Limit(
+        "redis-py/cluster/subscribe",
+        "rolling-restart|kill|cut-off|remove-group|series",
+        source="ClusterPubSub.execute_command chooses a node once, and keeps its connection pool.",
+        remedy="Subscribe anew after an error or a silence.",
+    ),
+}

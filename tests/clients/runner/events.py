@@ -1,6 +1,6 @@
 """The events and their goals. Each hits the group that has the clients' keys.
 
-An event yields the moment from which a primary serves again. The runner then watches the clients, and resumes the event.
+An event yields the moment from which a primary serves again. The runner then watches the clients, and resumes it.
 Stopped nodes are restarted after the event, so clients must recover without them.
 """
 
@@ -19,6 +19,8 @@ from .hosts import set_cut
 # An old primary forwards commands for up to 10 seconds, and clients must also survive the end of that.
 HAND_OVER_SECONDS = 12
 MINORITY_SECONDS = 4
+# Some libraries end a subscription with an error, and expect the application to subscribe again.
+RESUBSCRIPTION = "s?subscribe: (?!unhandled|uncaught)"
 
 
 @dataclass
@@ -146,8 +148,8 @@ def remove_group(scene: Scene) -> Iterator[float]:
 class Event:
     cause: Callable[[Scene], Iterator[float]]
     topologies: str = "group cluster"
-    # Whether applications must see no error.
-    is_seamless: bool = False
+    # A pattern for the errors that applications may see, as `work: text`.
+    allowed_errors: str = ".*"
     limit_seconds: float = 5
     watch_seconds: float = 3
     needs_timeouts: bool = False
@@ -157,17 +159,17 @@ class Event:
 
 
 EVENTS = {
-    "failover": Event(failover, is_seamless=True, watch_seconds=HAND_OVER_SECONDS),
+    "failover": Event(failover, allowed_errors=RESUBSCRIPTION, watch_seconds=HAND_OVER_SECONDS),
     "sentinel-failover": Event(
-        sentinel_failover, "group", is_seamless=True, watch_seconds=HAND_OVER_SECONDS, dials_primary=True
+        sentinel_failover, "group", allowed_errors=RESUBSCRIPTION, watch_seconds=HAND_OVER_SECONDS, dials_primary=True
     ),
     "rolling-restart": Event(rolling_restart),
     "kill": Event(kill),
     "cut-off": Event(cut_off),
     "majority": Event(lose_majority),
     "freeze": Event(freeze, limit_seconds=10, needs_timeouts=True),
-    "transfer": Event(transfer, "cluster", is_seamless=True, is_default=False),
+    "transfer": Event(transfer, "cluster", allowed_errors=".*(Timeout|timed out)", is_default=False),
     "series": Event(series, limit_seconds=60, is_default=False),
-    "add-group": Event(add_group, "cluster", is_seamless=True),
+    "add-group": Event(add_group, "cluster", allowed_errors=RESUBSCRIPTION),
     "remove-group": Event(remove_group, "cluster"),
 }

@@ -31,9 +31,8 @@ class Finding:
         """Returns `MISS`, `known:` with the name of a client's limit, or `seen` if the goals allow the finding."""
         if self.kind in (Kind.LOSS, Kind.UNSTARTED):
             return "MISS"
-        # Some libraries end a subscription with an error, and expect the application to subscribe again.
-        allows_errors = not EVENTS[event].is_seamless or self.cell.work.endswith("subscribe")
-        if self.kind is Kind.REMARK or (self.kind is Kind.ERROR and allows_errors):
+        is_allowed = re.match(EVENTS[event].allowed_errors, f"{self.cell.work}: {self.text}")
+        if self.kind is Kind.REMARK or (self.kind is Kind.ERROR and is_allowed):
             return "seen"
         names = (name for name, limit in LIMITS.items() if limit.covers(self.cell, event, self.text))
         return next((f"known:{name}" for name in names), "MISS")
