@@ -75,7 +75,7 @@ public final class Load {
         }
     }
 
-    /** Reports a subscription's messages. With timeouts it returns after a silence, so that the caller subscribes anew. */
+    /** Reports a subscription's messages. With timeouts it returns after a silence, for a new subscription. */
     static Object relay(BlockingQueue<Object> messages, Cell cell) throws InterruptedException {
         while (true) {
             Object message = TIMEOUTS ? messages.poll(TIMEOUT.toSeconds(), TimeUnit.SECONDS) : messages.take();

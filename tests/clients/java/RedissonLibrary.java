@@ -13,6 +13,7 @@ import org.redisson.client.codec.StringCodec;
 import org.redisson.config.BaseConfig;
 import org.redisson.config.Config;
 import org.redisson.config.ConstantDelay;
+import org.redisson.config.ShardedSubscriptionMode;
 
 final class RedissonLibrary implements Library {
     /** The time that an invalidation may take. */
@@ -33,11 +34,11 @@ final class RedissonLibrary implements Library {
         if (TIMEOUTS) {
             servers.setTimeout(1000);
             servers.setConnectTimeout(1000);
-            servers.setRetryDelay(new ConstantDelay(Duration.ofMillis(300)));
-            servers.setRetryAttempts(1);
+            servers.setRetryDelay(new ConstantDelay(Duration.ofMillis(700)));
+            servers.setRetryAttempts(2);
             servers.setPingConnectionInterval(2000);
             if (route.equals("cluster")) {
-                config.useClusterServers().setScanInterval(1000);
+                config.useClusterServers().setScanInterval(1000).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF);
             }
         }
         redis = Redisson.create(config);

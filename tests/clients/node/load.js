@@ -153,12 +153,13 @@ async function glide(route, nodes) {
   };
   const redis = await connect();
   const unlock = new Script(UNLOCK);
+  const expiry = { type: 'PX', count: LEASE_MS };
   return {
     counter: (cell) => () => redis.incr(cell.key),
     lock: (cell) =>
       lockStep(
         cell,
-        (key) => redis.set(key, 'me', { conditionalSet: 'onlyIfDoesNotExist', expiry: { type: 'PX', count: LEASE_MS } }),
+        (key) => redis.set(key, 'me', { conditionalSet: 'onlyIfDoesNotExist', expiry }),
         (key) => redis.invokeScript(unlock, { keys: [key], args: ['me'] }),
       ),
     publish: (cell) => () => redis.publish('hello', cell.key),

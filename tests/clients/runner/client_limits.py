@@ -42,9 +42,25 @@ LIMITS = {
     ),
     "lettuce-shard-channel": Limit(
         "lettuce/cluster/ssubscribe",
-        "rolling-restart|cut-off|majority|add-group|remove-group|transfer|series",
-        source="StatefulRedisPubSubConnectionImpl.resubscribe tries once, on the same node.",
+        "rolling-restart|cut-off|add-group|remove-group|transfer|series",
+        source="PubSubEndpoint forgets a channel at sunsubscribe, and after a close it dials only the same node.",
         remedy="Subscribe anew after a silence.",
+    ),
+    # Only forwarding without an end would avoid the next two.
+    "jedis-idle-close": Limit(
+        "jedis/primary/.*",
+        "failover|sentinel-failover",
+        source="ConnectionPoolConfig does not test a borrowed connection, so the next command finds it closed.",
+        remedy="Set testOnBorrow.",
+        finding=".*Unexpected end of stream.",
+    ),
+    "rueidis-idle-close": Limit(
+        "rueidis/primary/.*",
+        "failover|sentinel-failover",
+        source="_newPipe in pipe.go starts no reader, so the next command finds the connection closed.",
+        remedy="Set AlwaysPipelining, which does not cover blocking commands, or use the Sentinel port.",
+        finding="EOF",
+        ends_with_timeouts=False,
     ),
     "jedis-cache": Limit(
         "jedis/(primary|cluster)/cache",
@@ -58,6 +74,29 @@ LIMITS = {
         source="RedisExecutor waits 3 s for a lost reply and then retries. ClusterServersConfig.scanInterval is 5 s.",
         remedy="Lower timeout, retryDelay and scanInterval.",
         finding="recovered late",
+    ),
+    "redisson-cached-map": Limit(
+        "redisson/cluster/cached-map",
+        "add-group|remove-group|transfer|series",
+        source="Invalidations use a shard channel, as in redisson-shard-channel.",
+        remedy="Set shardedSubscriptionMode to OFF.",
+        finding="recovered late|did not recover|.*stale cache",
+    ),
+    "redisson-shard-channel": Limit(
+        "redisson/cluster/ssubscribe",
+        "add-group|remove-group|transfer|series",
+        source="CommandPubSubDecoder.decodeResult fails on an unrequested sunsubscribe, and "
+        "PublishSubscribeService.reattachPubSub(slot) subscribes again with a null codec.",
+        remedy="Use getTopic instead of getShardedTopic.",
+        ends_with_timeouts=False,
+    ),
+    "redisson-redirected-pop": Limit(
+        "redisson/cluster/pop",
+        "failover|majority",
+        source="RedisExecutor.connectionWriteOp follows MOVED in the old primary's entry, which the next scan closes.",
+        remedy="Block for a short time, and repeat after an error.",
+        finding="did not recover|.*Unable to acquire connection.*|popped element never arrived",
+        ends_with_timeouts=False,
     ),
     "node-redis-refresh": Limit(
         "node-redis/cluster/.*",

@@ -90,6 +90,9 @@ class Trial:
             cell.has_started = bool(cell.successes)
             if cell.has_started:
                 cell.errors = []
+            if cell.work == "lock":
+                # A timeout while the programs start can leak a lock too.
+                del cell.values[:-1]
 
     def hurry(self) -> None:
         self.programs.set_pace(min(HURRIED_PACE_MS, self.options.pace))
