@@ -34,8 +34,8 @@ final class RedissonLibrary implements Library {
         if (TIMEOUTS) {
             servers.setTimeout(1000);
             servers.setConnectTimeout(1000);
-            servers.setRetryDelay(new ConstantDelay(Duration.ofMillis(700)));
-            servers.setRetryAttempts(2);
+            servers.setRetryDelay(new ConstantDelay(Duration.ofSeconds(1)));
+            servers.setRetryAttempts(3);
             servers.setPingConnectionInterval(2000);
             if (route.equals("cluster")) {
                 config.useClusterServers().setScanInterval(1000).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF);

@@ -68,6 +68,12 @@ LIMITS = {
         source="CacheConnection.validateEntry reads only the bytes that have arrived, and so misses a close.",
         remedy="Let the pool test idle connections every second.",
     ),
+    "jedis-relayed-cache": Limit(
+        "jedis/primary/cache",
+        "cut-off",
+        source="As in jedis-cache. The primary's last invalidation cannot reach the relaying member.",
+        remedy="Let the pool test idle connections every second.",
+    ),
     "redisson-waits": Limit(
         "redisson/(sentinel|cluster)/.*",
         "kill|cut-off|majority",
@@ -85,8 +91,7 @@ LIMITS = {
     "redisson-shard-channel": Limit(
         "redisson/cluster/ssubscribe",
         "add-group|remove-group|transfer|series",
-        source="CommandPubSubDecoder.decodeResult fails on an unrequested sunsubscribe, and "
-        "PublishSubscribeService.reattachPubSub(slot) subscribes again with a null codec.",
+        source="PublishSubscribeService.reattachPubSub(slot) subscribes again with a null codec.",
         remedy="Use getTopic instead of getShardedTopic.",
         ends_with_timeouts=False,
     ),

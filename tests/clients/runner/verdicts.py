@@ -53,7 +53,8 @@ def print_table(event: str, cells: list[Cell], findings: list[Finding]) -> None:
     columns = [work for work, count in Counter(cell.work for cell in cells).items() if count > len(rows) / 4]
     for name, row in {"": {work: work for work in columns}, **rows}.items():
         others = "  ".join(f"{work} {text}" for work, text in row.items() if work not in columns)
-        print(f"{name:20}{''.join(row.get(work, '').ljust(11) for work in columns)}{others}".rstrip())
+        entries = [row.get(work, "").ljust(max(len(work), 10)) for work in columns]
+        print(" ".join([name.ljust(19), *entries, others]).rstrip())
 
 
 def print_findings(event: str, findings: list[Finding]) -> None:
