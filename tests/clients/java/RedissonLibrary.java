@@ -35,7 +35,8 @@ final class RedissonLibrary implements Library {
             servers.setTimeout(1000);
             servers.setConnectTimeout(1000);
             servers.setRetryDelay(new ConstantDelay(Duration.ofSeconds(1)));
-            servers.setRetryAttempts(3);
+            // Retries delay leaving a frozen Sentinel, but in a cluster they must last until a new group is found.
+            servers.setRetryAttempts(route.equals("cluster") ? 3 : 1);
             servers.setPingConnectionInterval(2000);
             if (route.equals("cluster")) {
                 config.useClusterServers().setScanInterval(1000).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF);
