@@ -28,6 +28,11 @@ pub(crate) enum Owed {
     Discard,
     /// The command was a DISCARD in place of EXEC. The client gets the null of a changed key.
     NullArray,
+    /// The command changes the database if it succeeds. The commands that run here must then use that one too.
+    Select {
+        database: usize,
+        is_muted: bool,
+    },
 }
 
 pub(crate) struct Link {
@@ -50,6 +55,8 @@ pub(crate) struct Upstream {
     pub input: Vec<u8>,
     pub framer: Framer,
     pub in_multi: bool,
+    /// The database that the queued block selects.
+    pub block_database: Option<usize>,
     /// Whether the client has watched keys on this node, of which the primary knows nothing.
     pub has_broken_watch: bool,
     /// The commands of the SCAN family that have begun an iteration on the primary.

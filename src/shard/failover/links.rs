@@ -151,6 +151,14 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
         match upstream.owed.pop_front().ok_or(UNEXPECTED)? {
             Owed::Deliver => clients.write(client, |out| Writer::new(out, proto).raw(reply)),
             Owed::Discard => {}
+            Owed::Select { database, is_muted } => {
+                if matches!(reply, [b'+', ..] | [b'*', b'0'..=b'9', ..]) {
+                    client.session.database = database;
+                }
+                if !is_muted {
+                    clients.write(client, |out| Writer::new(out, proto).raw(reply));
+                }
+            }
             Owed::NullArray if reply == b"+OK\r\n" => clients.write(client, |out| Writer::new(out, proto).null_array()),
             Owed::NullArray => return Err(UNEXPECTED.into()),
         }

@@ -1,6 +1,6 @@
 //! Decides where each command of a forwarded client runs.
 //!
-//! The primary has the client's database, MULTI block and watched keys, and checks its permissions. This node keeps its
+//! The primary has the client's MULTI block and watched keys, and checks its permissions. This node keeps its
 //! subscriptions and answers the commands about itself, such as INFO and ROLE.
 //!
 //! Invariants
@@ -9,6 +9,7 @@
 
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
+use crate::commands::options::database;
 use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
@@ -134,15 +135,23 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     }
     let Some(upstream) = &mut client.upstream else { return };
     let command = env.commands.get(id);
-    if !command.flags.has(Flags::READONLY) {
+    if !command.flags.has(Flags::READONLY) && command.name != "select" {
         client.identity.purpose = Purpose::Primary;
     }
     let may_block = command.flags.has(Flags::BLOCKING)
         && (!command.name.starts_with("xread") || block_argument(args, args.len()).is_some());
+    let mut selected = None;
     match command.handler {
+        Handler::Server(Server::Select) => {
+            selected = database(env.config.databases as usize, args.get(1)).ok();
+            if upstream.in_multi {
+                upstream.block_database = selected.take().or(upstream.block_database);
+            }
+        }
         Handler::Server(Server::Multi) => upstream.in_multi = true,
         Handler::Server(end @ (Server::Exec | Server::Discard)) if upstream.in_multi => {
             upstream.in_multi = false;
+            selected = upstream.block_database.take().filter(|_| matches!(end, Server::Exec));
             if std::mem::take(&mut upstream.has_broken_watch) && matches!(end, Server::Exec) {
                 return upstream.push(&[b"DISCARD"], if is_muted { Owed::Discard } else { Owed::NullArray });
             }
@@ -154,7 +163,12 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         }
         _ => {}
     }
-    push(env, client, id, args, if is_muted { Owed::Discard } else { Owed::Deliver });
+    let owed = match selected {
+        Some(database) => Owed::Select { database, is_muted },
+        None if is_muted => Owed::Discard,
+        None => Owed::Deliver,
+    };
+    push(env, client, id, args, owed);
 }
 
 impl Shard {
@@ -173,6 +187,7 @@ impl Shard {
         if let Some(multi) = client.block.queued.take() {
             client.identity.purpose = Purpose::Primary;
             upstream.in_multi = true;
+            upstream.block_database = Some(multi.database);
             upstream.push(&[b"MULTI"], Owed::Discard);
             for request in &multi.batch.requests {
                 push(&self.env, client, request.command, &multi.batch.args(request), Owed::Discard);

@@ -77,7 +77,12 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     plain.send_raw(b"CLIENT REPLY SKIP\r\nINCR muted\r\n").unwrap();
     assert_eq!(plain.ok("INCR muted").int(), 2);
     queued.ok("GET queued");
-    assert_eq!(texts(queued.ok("EXEC")), ["OK", "a"]);
+    queued.ok("SELECT 3");
+    assert_eq!(texts(queued.ok("EXEC")), ["OK", "a", "OK"]);
+    plain.ok("SELECT 3");
+    for conn in [&mut plain, &mut queued] {
+        assert!(conn.ok("CLIENT INFO").text().contains(" db=3 "));
+    }
     for is_broken in [true, false] {
         for line in ["WATCH watched", "MULTI", "INCR watched"] {
             watcher.ok(line);
