@@ -201,7 +201,8 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     subscriber.ok("PSUBSCRIBE *");
     let mut rueidis = sentinel(&group, old);
     rueidis.ok("SUBSCRIBE +sentinel");
-    assert_eq!(named_port(&mut conn), Some(group[old].port));
+    let listed = |member: usize| group[member].address.replace(':', " ");
+    assert_eq!(format!("127.0.0.1 {}", named_port(&mut conn).unwrap()), listed(old));
     group.isolate(old);
     assert_eq!(next_event(&mut subscriber, "+odown").split(' ').next(), Some("master"));
     group.wait_for_field(old, "group_state", "no-quorum");
@@ -220,7 +221,7 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
 
     let new = group.primary_among(&group.others(old));
     group.network().heal();
-    let switch = format!("g 127.0.0.1 {} 127.0.0.1 {}", group[old].port, group[new].port);
+    let switch = format!("g {} {}", listed(old), listed(new));
     assert_eq!(next_event(&mut subscriber, "+switch-master"), switch);
     // This client got the old address, and subscribes only after the change.
     conn.ok("PSUBSCRIBE *");
