@@ -90,6 +90,11 @@ impl Shard {
         {
             return None;
         }
+        // Some clients reload their slots from the node that has answered MOVED, and ask another only after an error.
+        if self.cluster.is_isolated() && matches!(self.env.commands.full_name(id), "cluster|slots" | "cluster|shards") {
+            let error = self.cluster.redirection(&self.env, Redirect::Down, client.routing);
+            return Some(self.reject(io, client, id, &error));
+        }
         let demand = match &client.block.queued {
             Some(multi) if id == self.dispatch.exec_id => demand_of_block(&self.env, &multi.batch),
             _ => RoutingRequirements::of(command, args),

@@ -69,6 +69,11 @@ impl ClusterPart {
         self.topology().group.as_ref().is_some_and(|group| group.has_left)
     }
 
+    /// Whether this is a group's primary that reaches no other node.
+    fn is_isolated(&self) -> bool {
+        self.topology().group.as_ref().is_some_and(|group| group.fallback.is_some())
+    }
+
     /// Lets the held clients try again.
     pub(super) fn release_held(&mut self, env: &Env, clients: &mut ClientTable) {
         for socket in std::mem::take(&mut self.held) {

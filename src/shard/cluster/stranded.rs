@@ -26,8 +26,7 @@ pub(crate) fn end_if_stranded(env: &Env, cluster: &ClusterPart, client: &mut Cli
     let is_due = |since_ms: u64| env.now.steady_ms >= since_ms + STRANDED_SUBSCRIBER_MS;
     let lacks_channel =
         client.traffic.stranded_ms.take_if(|since_ms| is_due(*since_ms)).is_some() && !has_other_use(env, client);
-    let is_isolated = || cluster.topology().group.as_ref().is_some_and(|group| group.fallback.is_some());
-    let gets_no_messages = client.subscribed && is_isolated() && is_due(client.identity.connected_ms);
+    let gets_no_messages = client.subscribed && cluster.is_isolated() && is_due(client.identity.connected_ms);
     if !lacks_channel && !gets_no_messages {
         return false;
     }
