@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS};
 use crate::base::swarm::threshold;
-use crate::commands::lookup::CommandId;
 use crate::resp::framing::Framer;
 use crate::resp::write_command;
 use crate::runtime::SocketId;
@@ -59,8 +58,6 @@ pub(crate) struct Upstream {
     pub block_database: Option<usize>,
     /// Whether the client has watched keys on this node, of which the primary knows nothing.
     pub has_broken_watch: bool,
-    /// The commands of the SCAN family that have begun an iteration on the primary.
-    pub scans: Vec<CommandId>,
 }
 
 impl Upstream {

@@ -6,7 +6,7 @@
 //! Invariants
 //! - No command is sent before the primary has accepted the session, because it would run with the member's rights.
 //! - If a link fails, its client is closed. An unanswered command may have run.
-//! - A link is not read while its client does not read.
+//! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after the window, such a client is closed.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ use crate::runtime::{Event, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Link, Owed, Upstream};
-use crate::shard::limits::{INPUT_POLL, SWITCH_NOTICE_MS};
+use crate::shard::limits::{INPUT_POLL, LINGER_TIMEOUT, SWITCH_NOTICE_MS};
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The event token of the DNS resolver's descriptor.
@@ -125,9 +125,9 @@ impl Failover {
             io.stop_receiving(link.socket);
             io.wake_within(INPUT_POLL);
             self.mark_due(client.socket);
-        } else {
-            io.start_receiving(link.socket);
+            return env.now.steady_ms < self.view.window.deadline_ms() + LINGER_TIMEOUT.as_millis() as u64;
         }
+        io.start_receiving(link.socket);
         true
     }
 }

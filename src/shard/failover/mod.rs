@@ -233,7 +233,7 @@ impl Shard {
             && forwards
             && self.failover.has_just_handed_over(&self.env)
             && !client.session.read_only
-            && routing::cursor_of(request.command, request.args).is_none();
+            && !routing::is_scan(request.command);
         if client.identity.purpose != Purpose::Primary && !reads_from_primary || self.env.leads_group() {
             return None;
         }

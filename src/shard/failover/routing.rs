@@ -13,7 +13,7 @@ use crate::commands::options::database;
 use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
-use crate::session::upstream::{Owed, Purpose, Upstream};
+use crate::session::upstream::{Owed, Purpose};
 use crate::shard::pipeline::Step;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
@@ -39,6 +39,7 @@ pub(super) fn needs_primary(command: &Command) -> bool {
 fn place_of(command: &Command, in_multi: bool) -> Place {
     use Server::{Auth, Discard, Echo, Exec, Hello, Info, Multi, Ping, Quit, Reset, Select, Time, Unwatch};
     match command.handler {
+        _ if is_scan(command) => Place::Nowhere,
         _ if needs_primary(command) => Place::Primary,
         Handler::Server(Multi | Exec | Discard | Unwatch | Select) => Place::Primary,
         Handler::Server(Ping | Echo | Time | Info) if in_multi => Place::Primary,
@@ -54,27 +55,9 @@ pub(super) fn reconfigures(env: &Env, id: CommandId) -> bool {
     matches!(env.commands.full_name(id), "config|set" | "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load")
 }
 
-/// Returns the cursor of a command of the SCAN family. It means nothing to another node.
-pub(super) fn cursor_of<'a>(command: &Command, args: &Args<'a>) -> Option<&'a [u8]> {
-    match command.name {
-        "scan" => args.opt(1),
-        "hscan" | "sscan" | "zscan" => args.opt(2),
-        _ => None,
-    }
-}
-
-/// Returns where a scan runs. One that may have begun here must fail, because it would skip keys on the primary.
-fn place_of_scan(upstream: &mut Upstream, purpose: Purpose, id: CommandId, cursor: &[u8]) -> Place {
-    if purpose == Purpose::Unknown {
-        Place::Here
-    } else if upstream.scans.contains(&id) {
-        Place::Primary
-    } else if cursor == b"0" {
-        upstream.scans.push(id);
-        Place::Primary
-    } else {
-        Place::Nowhere
-    }
+/// Whether a command uses a cursor. It is never forwarded, because a pool could mix the cursors of the two nodes.
+pub(super) fn is_scan(command: &Command) -> bool {
+    matches!(command.name, "scan" | "hscan" | "sscan" | "zscan")
 }
 
 /// Returns a blocked command's arguments, with the time that it has left.
@@ -212,14 +195,12 @@ impl Shard {
             self.failover.mark_due(client.socket);
             return Some(Step::Wait);
         }
-        let upstream = client.upstream.as_mut()?;
+        let upstream = client.upstream.as_ref()?;
         let place = match resolved {
             _ if is_late => Place::Nowhere,
             Some((id, _)) if purpose == Purpose::Primary && reconfigures(&self.env, id) => Place::Nowhere,
-            Some((id, command)) => match cursor_of(command, args) {
-                Some(cursor) => place_of_scan(upstream, purpose, id, cursor),
-                None => place_of(command, upstream.in_multi),
-            },
+            Some((_, command)) if purpose == Purpose::Unknown && is_scan(command) => Place::Here,
+            Some((_, command)) => place_of(command, upstream.in_multi),
             // The error must abort the block, but a command that is disabled here must not run there.
             None if upstream.in_multi => Place::Nowhere,
             None => Place::Here,
