@@ -292,7 +292,7 @@ impl Sending {
             sealed_from: 0,
             sealed_sent: 0,
             pieces: Vec::new(),
-            transit: Transit::default(),
+            transit: Transit::of(size_of::<Sending>()),
             header,
         }
     }
@@ -337,7 +337,7 @@ impl Sending {
     }
 
     fn count(&mut self) {
-        self.transit.cover([self.sealed.capacity(), capacity_of(&self.pieces)]);
+        self.transit.cover([size_of::<Sending>(), self.sealed.capacity(), capacity_of(&self.pieces)]);
     }
 
     fn is_done(&self) -> bool {

@@ -71,6 +71,9 @@ pub(crate) struct Connection {
     pub client: Client,
 }
 
+// Connections count towards `maxmemory`, and the allocator's next size class would cost each 256 bytes more.
+const _: () = assert!(size_of::<Connection>() <= 1280);
+
 impl Connection {
     /// Frees the empty buffers that are kept for the next request.
     pub(crate) fn free_idle_buffers(&mut self) {
@@ -160,7 +163,7 @@ pub(crate) struct ReplyStart {
 pub(crate) struct Identity {
     pub ends: Endpoints,
     /// The path of the Unix socket that the client connected through.
-    pub unix_path: Option<String>,
+    pub unix_path: Option<Box<str>>,
     /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
     pub is_forwarded: bool,
     /// Whether a former primary has opened the connection for a client whose login it has checked itself.
@@ -171,8 +174,8 @@ pub(crate) struct Identity {
     /// Whether it has said that its next AUTH gives such a login.
     pub has_begun_member_login: bool,
     pub name: String,
-    pub lib_name: String,
-    pub lib_version: String,
+    pub lib_name: Box<str>,
+    pub lib_version: Box<str>,
     /// Whether the client sent CLIENT CAPA redirect. As in Valkey, RESET does not clear it.
     pub follows_redirects: bool,
     pub connected_ms: u64,
@@ -406,15 +409,15 @@ impl Client {
             Routing::default().with(Routing::IPV6, is_ipv6).with(Routing::IMPORT_SOURCE, session.import_source);
         let identity = Identity {
             ends,
-            unix_path,
+            unix_path: unix_path.map(Box::from),
             is_forwarded: false,
             is_delegated: false,
             purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,
             name: String::new(),
-            lib_name: String::new(),
-            lib_version: String::new(),
+            lib_name: Box::default(),
+            lib_version: Box::default(),
             follows_redirects: false,
             connected_ms: now_ms,
             capabilities: None,

@@ -102,8 +102,8 @@ fn client_attribute(env: &Env, client: &mut Client, id: CommandId, args: &Args<'
         }
         "setinfo" => {
             match SetInfo::parse(args.get(2), args.get(3))? {
-                SetInfo::LibName(name) => client.identity.lib_name = name,
-                SetInfo::LibVer(version) => client.identity.lib_version = version,
+                SetInfo::LibName(name) => client.identity.lib_name = name.into(),
+                SetInfo::LibVer(version) => client.identity.lib_version = version.into(),
             }
             writer.ok();
         }
