@@ -354,6 +354,16 @@ pub(crate) fn data_bytes() -> usize {
     )
 }
 
+/// Returns the data as eviction sees it. Unlike [`data_bytes`], it does not dip while another thread has freed buffers
+/// that it still counts as in transit.
+pub(crate) fn settled_data_bytes() -> usize {
+    let own = THREAD_SLOT.get().unwrap_or(&SHARED_SLOT);
+    sum(|slot| match slot.settled.load(Ordering::Relaxed) {
+        settled if settled != NEVER_SETTLED && !std::ptr::eq(slot, own) => settled,
+        _ => slot.data(),
+    })
+}
+
 fn sum(bytes: impl Fn(&Slot) -> i64) -> usize {
     let claimed = &REGISTRY[..CLAIMED_SLOT_COUNT.load(Ordering::Acquire)];
     usize::try_from(claimed.iter().map(&bytes).sum::<i64>() + bytes(&SHARED_SLOT)).unwrap_or(0)
@@ -592,6 +602,27 @@ pub mod tests {
         let _block = std::hint::black_box(Vec::<u8>::with_capacity(BYTES));
         assert!(peak_bytes() >= BYTES);
         assert!(resident_bytes().expect("statm is readable") > 0);
+    }
+
+    #[test]
+    fn settled_data_ignores_half_freed_buffers() {
+        const BYTES: usize = 64 << 20;
+        let _data = std::hint::black_box(Vec::<u8>::with_capacity(BYTES));
+        let step = std::sync::Barrier::new(2);
+        assert!(is_about_zero(|| std::thread::scope(|scope| {
+            let before = settled_data_bytes() as i64;
+            scope.spawn(|| {
+                let (buffer, _transit) = crate::base::transit::counted(|| Vec::<u8>::with_capacity(BYTES));
+                settle();
+                drop(std::hint::black_box(buffer));
+                step.wait();
+                step.wait();
+            });
+            step.wait();
+            let change = settled_data_bytes() as i64 - before;
+            step.wait();
+            change
+        })));
     }
 
     #[test]

@@ -172,7 +172,7 @@ struct UsedMemory {
 async fn gather(call: &TaskCall, reporters: Reporters, with_commands: bool) -> Result<NodeInfo, Error> {
     // Read memory use first, because the reports allocate: up to most of a megabyte for a shard that has seen many
     // kinds of commands.
-    let used = UsedMemory { used: memory::used_bytes() as u64, data: memory::data_bytes() as u64 };
+    let used = UsedMemory { used: memory::used_bytes() as u64, data: memory::settled_data_bytes() as u64 };
     let status = replication::status(call).await?;
     let hold = if reporters == Reporters::Own { None } else { Some(hold_moves(&call.core).await) };
     let shards = match reporters {
