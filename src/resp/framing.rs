@@ -32,7 +32,7 @@ impl Framer {
         match kind {
             b'$' | b'*' if text == b"-1" => {}
             b'$' | b'=' => self.length += number()? as usize + 2,
-            b'*' | b'~' => self.announced += u64::from(number()?),
+            b'*' | b'~' | b'>' => self.announced += u64::from(number()?),
             b'%' => self.announced += 2 * u64::from(number()?),
             b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => {}
             _ => return None,
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn a_reply_ends_at_its_last_byte_however_it_arrives() {
         let mut framer = Framer::default();
-        for text in ["+OK ", "$-1 ", "*0 ", "$4 a b ", "*3 %1 ,1.5 ~1 _ *-1 =5 txt:a "] {
+        for text in ["+OK ", "$-1 ", "*0 ", ">2 +a _ ", "$4 a b ", "*3 %1 ,1.5 ~1 _ *-1 =5 txt:a "] {
             let reply = text.replace(' ', "\r\n");
             for cut in 0..reply.len() {
                 assert_eq!(framer.next(&reply.as_bytes()[..cut]), Ok(None), "{text} {cut}");
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn other_input_is_refused() {
-        for text in ["\n", "OK\r\n", "$x\r\n", "*-2\r\n", ">1\r\n"] {
+        for text in ["\n", "OK\r\n", "$x\r\n", "*-2\r\n", "|1\r\n"] {
             assert_eq!(Framer::default().next(text.as_bytes()), Err(InvalidReply), "{text}");
         }
     }

@@ -169,6 +169,8 @@ pub(crate) struct Identity {
     /// Whether a former primary has opened the connection for a client whose login it has checked itself.
     pub is_delegated: bool,
     pub purpose: Purpose,
+    /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
+    pub is_resident: bool,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
     pub is_member: bool,
     /// Whether it has said that its next AUTH gives such a login.
@@ -411,6 +413,7 @@ impl Client {
             ends,
             unix_path: unix_path.map(Box::from),
             is_forwarded: false,
+            is_resident: false,
             is_delegated: false,
             purpose: Purpose::ThisNode,
             is_member: false,

@@ -25,6 +25,8 @@ pub(crate) enum Owed {
     Deliver,
     /// The client has had its reply, or wants none.
     Discard,
+    /// The command restores a part of the session. The client is closed if it fails.
+    Setup,
     /// The command was a DISCARD in place of EXEC. The client gets the null of a changed key.
     NullArray,
     /// The command changes the database if it succeeds. The commands that run here must then use that one too.
@@ -46,6 +48,11 @@ pub(crate) struct Link {
 pub(crate) struct Upstream {
     /// `None` until a primary serves.
     pub link: Option<Link>,
+    pub began_ms: u64,
+    /// Whether the client had to stay on its shard before the link required that.
+    pub was_pinned: bool,
+    /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
+    pub is_ending: bool,
     pub unsent: Vec<u8>,
     pub owed: VecDeque<Owed>,
     /// The bytes of the commands since `owed` was last empty.
@@ -58,6 +65,13 @@ pub(crate) struct Upstream {
     pub block_database: Option<usize>,
     /// Whether the client has watched keys on this node, of which the primary knows nothing.
     pub has_broken_watch: bool,
+    pub is_watching: bool,
+    /// Whether the primary tracks the client's reads, and sends their invalidations on the link.
+    pub is_tracked: bool,
+    /// Whether CLIENT CACHING awaits the command that it applies to.
+    pub has_caching_flag: bool,
+    /// When the client last used a cursor of the primary.
+    pub scanned_ms: Option<u64>,
 }
 
 impl Upstream {
@@ -69,6 +83,11 @@ impl Upstream {
         write_command(&mut self.unsent, words.len(), words.iter().copied());
         self.request_bytes += self.unsent.len() - before;
         self.owed.push_back(owed);
+    }
+
+    /// Whether the client's next command depends on this session.
+    pub(crate) fn has_state(&self) -> bool {
+        self.in_multi || self.is_watching || self.has_broken_watch || self.has_caching_flag
     }
 
     /// Whether further commands must wait for the replies.

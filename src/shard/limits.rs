@@ -373,8 +373,8 @@ pub const EXIT_FORWARDING_MS: u64 = 2000;
 pub const FORWARDING_GRACE_MS: u64 = 1000;
 /// The silence after which a client counts as idle. One that reacts to each reply sends sooner.
 pub(crate) const IDLE_BEFORE_CLOSE_MS: u64 = 3;
-/// How long applications get to act on `+switch-master`, before their subscribers are closed and their held commands
-/// are forwarded. go-redis closes its connections then, and repeats their unanswered commands on the new primary.
+/// How long applications get to act on `+switch-master`, before their held commands are forwarded. go-redis closes its
+/// connections then, and repeats their unanswered commands on the new primary.
 pub(crate) const SWITCH_NOTICE_MS: u64 = 250;
 /// For how long after a time without a primary a new client may still be dialling the last address that it knew.
 pub(crate) const STALE_ADDRESS_MS: u64 = 2000;

@@ -502,7 +502,7 @@ fn groups() -> Table {
         .row(
             "time that a primary [forwards](group-operations.md#hand-over-on-purpose) after its hand-over",
             format!("{} s, or {} s before an exit", shard::FORWARDING_MS / 1000, shard::EXIT_FORWARDING_MS / 1000),
-            "Idle clients are closed. A second later, busy ones are closed after their outstanding replies.",
+            "Idle clients are closed. A second later, busy ones are closed after their outstanding replies. Active clients of a primary port stay.",
         )
         .row(
             "time that a shard or the disk makes no progress; a script's own running time, without its waits",

@@ -3,6 +3,7 @@
 use crate::common::conn::encode;
 use crate::common::server::TempDir;
 use crate::common::{Conn, Launch, Reply, Rng, info_field, line_field, ok, pong, wait_until};
+use crate::operation::make_primary;
 use crate::support::Group;
 use std::io::Write;
 use std::net::TcpStream;
@@ -85,18 +86,16 @@ fn a_long_pipeline_waits_on_the_primary_and_not_in_the_relay() {
 }
 
 #[test]
-fn a_hand_over_forwards_and_then_closes_the_connections_and_new_ones_reach_the_successor() {
+fn a_hand_over_closes_unused_connections_and_new_ones_reach_the_successor() {
     let mut group = start(&[("group-timeout", "5000")]);
     let old = group.settle();
     let replica = Launch::basalt().args(&["--repl-diskless-sync-delay", "0"]).start();
     replica.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", port_of(&group, old)));
     let conns: Vec<Conn> = (0..3).map(|member| through(&group, member)).collect();
-    let mut conns: Vec<Conn> = conns.into_iter().map(|mut conn| (conn.ok("INCR n"), conn).1).collect();
+    let conns: Vec<Conn> = conns.into_iter().map(|mut conn| (conn.ok("INCR n"), conn).1).collect();
     group[old].conn().ok("FAILOVER");
     let new = group.primary_among(&group.others(old));
     group.settle();
-    std::thread::sleep(Duration::from_millis(300));
-    conns.iter_mut().for_each(|conn| assert_eq!(conn.ok("INCRBY n 0").int(), 3));
     conns.into_iter().for_each(|mut conn| assert!(conn.closed()));
     (0..3).for_each(|member| assert_eq!(served_by(&mut through(&group, member)), group[new].port));
 
@@ -104,6 +103,65 @@ fn a_hand_over_forwards_and_then_closes_the_connections_and_new_ones_reach_the_s
     group[new].kill();
     assert_eq!(through(&group, old).ok("INCR n").int(), 4);
     wait_until("an ordinary replica has followed", || replica.conn().cmd("GET n").text_or_nil() == "4");
+}
+
+fn read_invalidation(conn: &mut Conn) -> Reply {
+    let push = conn.read().unwrap().items();
+    assert_eq!(push[0].text(), "invalidate");
+    push[1].clone()
+}
+
+#[test]
+fn used_connections_follow_the_primary_for_good() {
+    let mut group = start(&[("group-timeout", "5000"), ("shards", "2")]);
+    let first = group.settle();
+    let [second, third] = [1, 2].map(|step| (first + step) % 3);
+    let mut conns = [first, second, third].map(|member| through(&group, member));
+    let [mut unused, mut watcher, mut blocked, mut cache, mut admin] = [(); 5].map(|()| through(&group, first));
+    for conn in conns.iter_mut().chain([&mut unused, &mut watcher, &mut admin]) {
+        conn.ok("SELECT 1");
+    }
+    cache.ok("HELLO 3");
+    cache.ok("CLIENT TRACKING ON OPTIN");
+    blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
+    group.wait_for_field(first, "blocked_clients", "1");
+    make_primary(&group, second);
+    assert!(read_invalidation(&mut cache).is_nil());
+    for conn in conns.iter_mut().chain([&mut watcher, &mut cache, &mut admin]) {
+        conn.ok("PING");
+    }
+    assert!(unused.closed());
+    std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS));
+    assert_eq!(admin.ok("SCAN 0").items()[0].text(), "0");
+    admin.send(&["SHUTDOWN"]).unwrap();
+    assert!(admin.closed());
+
+    let mut count = 0;
+    for new in [third, first, second] {
+        cache.ok("CLIENT CACHING YES");
+        cache.ok("GET cached");
+        through(&group, new).ok("INCR cached");
+        let keys = std::iter::repeat_with(|| read_invalidation(&mut cache)).find(|keys| !keys.is_nil());
+        assert_eq!(keys.unwrap().items()[0].text(), "cached");
+        watcher.ok("WATCH n");
+        make_primary(&group, new);
+        assert!(read_invalidation(&mut cache).is_nil());
+        cache.send(&["PING"]).unwrap();
+        while cache.read().unwrap() != pong() {}
+        for conn in &mut conns {
+            count += 1;
+            assert_eq!(conn.ok("INCR n").int(), count);
+            assert_eq!(conn.ok("ROLE").items()[0].text(), "master");
+            assert_eq!(served_by(conn), group[new].port);
+        }
+        watcher.ok("MULTI");
+        assert!(watcher.ok("EXEC").is_nil());
+    }
+    group[second].conn().ok("RPUSH jobs a");
+    assert_eq!(blocked.read().unwrap().items()[1].text(), "a");
+    wait_until("no chain of links remains", || !group[third].conn().ok("CLIENT LIST").text().contains(" db=1 "));
+    group[second].kill();
+    assert!(conns.iter_mut().all(Conn::closed));
 }
 
 #[test]

@@ -34,8 +34,13 @@ impl ClientFeed {
             window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
         }
         let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
-        let view =
-            PrimaryView { primary: status.primary.clone(), changed_ms, gateways: status.gateways.clone(), window };
+        let view = PrimaryView {
+            primary: status.primary.clone(),
+            changed_ms,
+            gateways: status.gateways.clone(),
+            window,
+            is_exiting,
+        };
         if replace(&mut self.shards, io.shards()) != io.shards() || view != self.published {
             order_all(io, || Order::PrimaryView(view.clone()));
             self.published = view;

@@ -6,14 +6,14 @@
 //! Invariants
 //! - No command is sent before the primary has accepted the session, because it would run with the member's rights.
 //! - If a link fails, its client is closed. An unanswered command may have run.
-//! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after the window, such a client is closed.
+//! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after its window, such a client is closed.
 
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use tracing::{debug, warn};
 
-use super::Failover;
+use super::{Failover, uses_primary_port};
 use crate::acl::member::{accepts_reply, greeting, user_digest};
 use crate::base::transit;
 use crate::config::PrimaryAddress;
@@ -23,7 +23,7 @@ use crate::runtime::{Event, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Link, Owed, Upstream};
-use crate::shard::limits::{INPUT_POLL, LINGER_TIMEOUT, SWITCH_NOTICE_MS};
+use crate::shard::limits::{FORWARDING_MS, INPUT_POLL, LINGER_TIMEOUT, SWITCH_NOTICE_MS};
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The event token of the DNS resolver's descriptor.
@@ -81,31 +81,31 @@ impl ClientLinks {
         Some(Link { socket, member: member.to_owned(), greeting_replies })
     }
 
-    /// Closes the link of a client that is being removed.
+    /// Closes a client's link, and returns what is left of its session.
     #[inline]
-    pub(crate) fn close(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if let Some(link) = client.upstream.take().and_then(|upstream| upstream.link) {
+    pub(crate) fn close(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Upstream>> {
+        let mut upstream = client.upstream.take()?;
+        if let Some(link) = upstream.link.take() {
             self.clients.remove(&link.socket);
             self.net.close(io, link.socket);
         }
+        Some(upstream)
     }
 }
 
 impl Failover {
     /// Whether a client may be about to leave because of `+switch-master`. Those of the primary port get no such notice.
     fn awaits_switch(&self, env: &Env, client: &Client) -> bool {
-        let identity = &client.identity;
-        let uses_primary_port = identity.is_forwarded
-            || identity.ends.local.is_some_and(|local| local.port() == env.config.group_primary_port);
-        !uses_primary_port
-            && identity.connected_ms < self.view.changed_ms
+        !uses_primary_port(env, client)
+            && client.identity.connected_ms < self.view.changed_ms
             && env.now.steady_ms < self.view.changed_ms + SWITCH_NOTICE_MS
     }
 
     /// Opens a forwarded client's link, or sends its commands. Returns false if the client cannot reach the primary.
     pub(super) fn advance_link(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
-        let is_in_time = env.now.steady_ms < self.view.window.deadline_ms();
+        let deadline_ms = self.window_of(env, client).deadline_ms();
         let Some(upstream) = &mut client.upstream else { return true };
+        let is_in_time = env.now.steady_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
         let Some(link) = &upstream.link else {
             let primary = self.view.primary.as_ref().filter(|_| !self.awaits_switch(env, client));
             let link = primary.and_then(|primary| self.links.open(env, io, client, primary));
@@ -123,9 +123,13 @@ impl Failover {
         self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
         if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
             io.stop_receiving(link.socket);
-            io.wake_within(INPUT_POLL);
-            self.mark_due(client.socket);
-            return env.now.steady_ms < self.view.window.deadline_ms() + LINGER_TIMEOUT.as_millis() as u64;
+            let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
+            // The periodic check is enough for a client that has stopped reading.
+            if env.now.steady_ms < client.traffic.active_ms + linger_ms {
+                io.wake_within(INPUT_POLL);
+                self.mark_due(client.socket);
+            }
+            return env.now.steady_ms < deadline_ms + linger_ms;
         }
         io.start_receiving(link.socket);
         true
@@ -148,7 +152,8 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
             link.greeting_replies -= 1;
             continue;
         }
-        match upstream.owed.pop_front().ok_or(UNEXPECTED)? {
+        let owed = if reply.starts_with(b">") { Some(Owed::Deliver) } else { upstream.owed.pop_front() };
+        match owed.ok_or(UNEXPECTED)? {
             Owed::Deliver => clients.write(client, |out| Writer::new(out, proto).raw(reply)),
             Owed::Discard => {}
             Owed::Select { database, is_muted } => {
@@ -160,7 +165,8 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
                 }
             }
             Owed::NullArray if reply == b"+OK\r\n" => clients.write(client, |out| Writer::new(out, proto).null_array()),
-            Owed::NullArray => return Err(UNEXPECTED.into()),
+            Owed::Setup if reply == b"+OK\r\n" => {}
+            Owed::NullArray | Owed::Setup => return Err(UNEXPECTED.into()),
         }
     }
     if at > 0 {
@@ -201,13 +207,16 @@ impl Shard {
         upstream.input.extend_from_slice(data);
         let outcome = deliver(&mut self.clients, client, &mut upstream);
         let owed = upstream.owed.len();
+        let is_tracked = upstream.is_tracked;
         client.upstream = Some(upstream);
         if owed == owed_before {
             return outcome;
         }
         client.traffic.active_ms = self.env.now.steady_ms;
-        // Neither node tracks these reads, so the client must not keep their results.
-        self.invalidator().invalidate_cache_of(client);
+        if !is_tracked {
+            // Neither node tracks these reads, so the client must not keep their results.
+            self.invalidator().invalidate_cache_of(client);
+        }
         self.clients.mark_for_flush(client);
         if owed == 0 {
             self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);

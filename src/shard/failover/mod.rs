@@ -6,7 +6,11 @@
 //! |---|---|
 //! | while this primary resigns | Its commands wait (`resigning.rs`). |
 //! | within the [`Window`] after a hand-over | They go to the successor (`routing.rs`, `links.rs`). A cluster answers MOVED. |
+//! | afterwards, if it is a *resident* | They go to whichever member is the primary. |
 //! | on any other member that does not serve as the primary | It is closed. |
+//!
+//! A resident is a client of the primary port that was forwarded within the window. Nothing would ever make it move by
+//! itself, and no moment is safe for closing it.
 //!
 //! Invariants
 //! - A command is sent to the successor only if it has not run here, and at most once.
@@ -15,10 +19,11 @@
 //!   of its application's other connections. If it only reads, it stays afterwards.
 
 mod links;
+mod places;
 pub(super) mod resigning;
 mod routing;
 
-use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS, SWITCH_NOTICE_MS};
+use super::limits::{FORWARDING_GRACE_MS, FORWARDING_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
 use super::pipeline::{Request, Step};
 use super::{Env, Shard, ShardIo};
 use crate::commands::Flags;
@@ -27,6 +32,7 @@ use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::Purpose;
+use places::Place;
 
 /// The time after this member's last hand-over in which it forwards, on the steady clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +43,8 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    const ENDLESS: Window = Window { began_ms: 0, end_ms: u64::MAX / 2 };
+
     /// Returns the time from which no further command is forwarded.
     pub(crate) fn deadline_ms(self) -> u64 {
         if self.end_ms == 0 { 0 } else { self.end_ms + FORWARDING_GRACE_MS }
@@ -53,6 +61,7 @@ pub(crate) struct PrimaryView {
     /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
     pub gateways: Vec<String>,
     pub window: Window,
+    pub is_exiting: bool,
 }
 
 #[derive(Default)]
@@ -109,25 +118,47 @@ impl Failover {
         Step::Wait
     }
 
-    /// Whether a forwarded client has only read, and should now give up its link.
-    fn stays_as_reader(&self, env: &Env, client: &Client) -> bool {
-        client.identity.purpose == Purpose::Unknown && client.upstream.is_some() && !self.has_just_handed_over(env)
+    /// Returns the time in which a client's commands are forwarded.
+    fn window_of(&self, env: &Env, client: &Client) -> Window {
+        let has_route = !self.view.gateways.is_empty() && !self.view.is_exiting;
+        if client.identity.is_resident && has_route && may_reside(env, client) {
+            Window::ENDLESS
+        } else {
+            self.view.window
+        }
+    }
+
+    /// Begins to end a client's session on another member if the primary has changed again, so that no chain of links
+    /// remains. So does a client that has only read and stays here.
+    fn end_outdated_session(&mut self, env: &Env, client: &mut Client) {
+        let Some(upstream) = &mut client.upstream else { return };
+        let stays_as_reader = client.identity.purpose == Purpose::Unknown && !self.has_just_handed_over(env);
+        let is_detour = upstream.link.as_ref().is_some_and(|link| {
+            env.serves_as_primary() || self.view.primary.as_ref().is_some_and(|primary| *primary != link.member)
+        });
+        upstream.is_ending |= stays_as_reader || is_detour && !upstream.has_state();
+        // Its cursor would skip keys on the next primary.
+        if is_detour && upstream.scanned_ms.take().is_some_and(|at_ms| env.now.steady_ms < at_ms + FORWARDING_MS) {
+            self.dismiss(client);
+        }
     }
 
     /// Returns whether a client that needs another member should be closed now.
-    fn is_time_to_leave(&self, now_ms: u64, Connection { input, client }: &Connection) -> bool {
-        let window = self.view.window;
+    fn is_time_to_leave(&self, env: &Env, Connection { input, client }: &Connection) -> bool {
+        let now_ms = env.now.steady_ms;
+        let window = self.window_of(env, client);
         let is_idle = input.is_empty()
             && !client.paused_by.any()
             && !is_owed_reply(client)
             && !client.upstream.as_ref().map_or(client.session.modes.in_multi, |upstream| upstream.in_multi)
             && now_ms >= client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS;
         // A replica delivers published messages, but not all keyspace events, and the primary does not count them.
+        // A subscriber misses the least if it reconnects while the publishers are still held.
         let misses_events = client.subscribed
             && client.upstream.is_none()
             && client.identity.connected_ms <= window.began_ms
             && self.view.primary.is_some();
-        let end_ms = if misses_events { self.view.changed_ms + SWITCH_NOTICE_MS } else { window.end_ms };
+        let end_ms = if misses_events { self.view.changed_ms } else { window.end_ms };
         now_ms >= client.identity.connected_ms + MIN_CONNECTION_MS
             && now_ms >= if is_idle { end_ms } else { window.deadline_ms() }
     }
@@ -144,7 +175,8 @@ impl Failover {
         for connection in clients.iter_mut() {
             let client = &mut connection.client;
             // The client may have sent its held commands to the new primary itself.
-            if connection.input.ended && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
+            let has_left = connection.input.ended && !uses_primary_port(env, client);
+            if has_left && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
                 self.dismiss(client);
             }
             let is_early = self.view.primary.is_none()
@@ -158,12 +190,26 @@ impl Failover {
             if is_leaving || needs_primary && !env.serves_as_primary() {
                 self.needs_check = true;
                 self.mark_due(client.socket);
-                if needs_primary && self.is_time_to_leave(env.now.steady_ms, connection) {
+                if needs_primary && self.is_time_to_leave(env, connection) {
                     self.dismiss(&mut connection.client);
                 }
             }
         }
     }
+}
+
+/// A session that another member forwards counts too. That member decides when it ends.
+fn uses_primary_port(env: &Env, client: &Client) -> bool {
+    client.identity.is_forwarded
+        || client.identity.ends.local.is_some_and(|local| local.port() == env.config.group_primary_port)
+}
+
+/// Whether a client has no other way to the primary, and a link can give it all that it gets there.
+fn may_reside(env: &Env, client: &Client) -> bool {
+    uses_primary_port(env, client)
+        && !client.subscribed
+        && !client.monitor
+        && (client.tracking.is_none() || routing::has_portable_tracking(client))
 }
 
 fn is_owed_reply(client: &Client) -> bool {
@@ -201,15 +247,16 @@ impl Shard {
         if client.session.modes.from_primary || client.upstream.is_some() {
             return None;
         }
-        let view = &self.failover.view;
-        let forwards = self.env.now.steady_ms < view.window.deadline_ms() && !view.gateways.is_empty();
+        let forwards = self.env.now.steady_ms < self.failover.window_of(&self.env, client).deadline_ms()
+            && !self.failover.view.gateways.is_empty();
         let is_forwarded = forwards && client.identity.purpose == Purpose::Primary && !self.env.leads_group();
-        if is_forwarded && routing::reconfigures(&self.env, request.id) {
+        let place = if is_forwarded { places::for_client(&self.env, client, request.id) } else { None };
+        if place == Some(Place::Nowhere) {
             return Some(self.failover.dismiss(client));
         }
         let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
         let checks_watch = request.id == self.dispatch.exec_id && !client.block.watched.is_empty();
-        if !uses_data && !checks_watch && !routing::needs_primary(request.command) {
+        if place.is_none() && !uses_data && !checks_watch && !places::needs_primary(request.command) {
             return None;
         }
         if self.env.serves_as_primary() {
@@ -233,7 +280,7 @@ impl Shard {
             && forwards
             && self.failover.has_just_handed_over(&self.env)
             && !client.session.read_only
-            && !routing::is_scan(request.command);
+            && !places::is_scan(request.command);
         if client.identity.purpose != Purpose::Primary && !reads_from_primary || self.env.leads_group() {
             return None;
         }
@@ -255,15 +302,15 @@ impl Shard {
         due.sort_unstable_by_key(|socket| socket.index);
         due.dedup();
         due.retain(|socket| {
-            let is_finished = |clients: &mut ClientTable, client: &mut Client| {
-                if self.failover.stays_as_reader(&self.env, client) && !client.awaits_upstream() {
-                    self.failover.links.close(io, client);
-                    clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
+            let is_finished = |shard: &mut Shard, Connection { client, .. }: &mut Connection| {
+                shard.failover.end_outdated_session(&shard.env, client);
+                if client.upstream.as_ref().is_some_and(|upstream| upstream.is_ending && upstream.owed.is_empty()) {
+                    shard.end_forwarding(io, client);
                 }
-                let has_link = self.failover.advance_link(&self.env, io, client);
+                let has_link = shard.failover.advance_link(&shard.env, io, client);
                 !has_link || client.paused_by.has(PauseReason::DISMISSED) && !is_owed_reply(client)
             };
-            self.clients.with_client(*socket, is_finished) == Some(true)
+            self.with_connection(*socket, is_finished) == Some(true)
         });
         if !due.is_empty() {
             self.close_after_released_output(io, due);

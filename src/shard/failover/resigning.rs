@@ -9,7 +9,8 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use super::routing::{needs_primary, with_remaining_timeout};
+use super::places::needs_primary;
+use super::routing::with_remaining_timeout;
 use crate::base::clock;
 use crate::commands::options::int;
 use crate::commands::{Handler, Server};

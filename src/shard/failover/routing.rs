@@ -1,63 +1,51 @@
-//! Decides where each command of a forwarded client runs.
-//!
-//! The primary has the client's MULTI block and watched keys, and checks its permissions. This node keeps its
-//! subscriptions and answers the commands about itself, such as INFO and ROLE.
+//! Sends a forwarded client's commands to the primary, and follows their effects on its session there.
 //!
 //! Invariants
 //! - A command runs here only when no reply of the primary is outstanding, so replies stay in order.
-//! - Each forwarded command has exactly one reply, and causes no push on the link.
+//! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
+use super::may_reside;
+use super::places::{self, Place, is_scan};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
-use crate::commands::{Command, Flags, Handler, Server};
+use crate::commands::{Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
-use crate::session::upstream::{Owed, Purpose};
+use crate::session::upstream::{Owed, Purpose, Upstream};
+use crate::shard::limits::FORWARDING_MS;
 use crate::shard::pipeline::Step;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
+use crate::tracking::{Mode, Settings};
 
-#[derive(PartialEq, Eq)]
-enum Place {
-    Primary,
-    Here,
-    /// The command can run on neither node alone, so the client must connect again.
-    Nowhere,
+/// Whether a link can carry the client's invalidations. Without BCAST, its own reads limit their number.
+pub(super) fn has_portable_tracking(client: &Client) -> bool {
+    client.session.proto == Proto::Resp3
+        && client
+            .tracking
+            .as_ref()
+            .is_some_and(|settings| settings.redirect.is_none() && settings.mode != Mode::Broadcast)
 }
 
-/// Whether a command reads or changes what only the primary has up to date.
-pub(super) fn needs_primary(command: &Command) -> bool {
-    use Server::{Eval, EvalSha, Fcall, Function, PubSub, Script, Wait, WaitAof, Watch};
-    match command.handler {
-        Handler::Server(Script | Function) => !matches!(command.name, "kill" | "stats" | "debug"),
-        Handler::Server(Eval | EvalSha | Fcall | PubSub | Wait | WaitAof | Watch) => true,
-        _ => [Flags::WRITE, Flags::READONLY, Flags::MAY_REPLICATE].into_iter().any(|flag| command.flags.has(flag)),
+/// Asks the primary to track the reads of a new session.
+fn push_tracking(upstream: &mut Upstream, settings: &Settings) {
+    let option_and_answer: Option<(&[u8], &[u8])> = match settings.mode {
+        Mode::OptIn => Some((b"OPTIN", b"YES")),
+        Mode::OptOut => Some((b"OPTOUT", b"NO")),
+        Mode::Reads | Mode::Broadcast => None,
+    };
+    let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
+    words.extend(option_and_answer.map(|(option, _)| option));
+    if settings.noloop {
+        words.push(b"NOLOOP");
     }
-}
-
-fn place_of(command: &Command, in_multi: bool) -> Place {
-    use Server::{Auth, Discard, Echo, Exec, Hello, Info, Multi, Ping, Quit, Reset, Select, Time, Unwatch};
-    match command.handler {
-        _ if is_scan(command) => Place::Nowhere,
-        _ if needs_primary(command) => Place::Primary,
-        Handler::Server(Multi | Exec | Discard | Unwatch | Select) => Place::Primary,
-        Handler::Server(Ping | Echo | Time | Info) if in_multi => Place::Primary,
-        Handler::Server(Auth | Hello | Reset) => Place::Nowhere,
-        Handler::Server(Quit) => Place::Here,
-        _ if in_multi => Place::Nowhere,
-        _ => Place::Here,
+    upstream.push(&words, Owed::Setup);
+    upstream.is_tracked = true;
+    if let Some((_, answer)) = option_and_answer.filter(|_| settings.caching) {
+        upstream.push(&[b"CLIENT", b"CACHING", answer], Owed::Setup);
+        upstream.has_caching_flag = true;
     }
-}
-
-/// Whether a command would succeed on a replica, but is meant to change the primary.
-pub(super) fn reconfigures(env: &Env, id: CommandId) -> bool {
-    matches!(env.commands.full_name(id), "config|set" | "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load")
-}
-
-/// Whether a command uses a cursor. It is never forwarded, because a pool could mix the cursors of the two nodes.
-pub(super) fn is_scan(command: &Command) -> bool {
-    matches!(command.name, "scan" | "hscan" | "sscan" | "zscan")
 }
 
 /// Returns a blocked command's arguments, with the time that it has left.
@@ -118,7 +106,11 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     }
     let Some(upstream) = &mut client.upstream else { return };
     let command = env.commands.get(id);
-    if !command.flags.has(Flags::READONLY) && command.name != "select" {
+    upstream.has_caching_flag = command.name == "caching";
+    if is_scan(command) {
+        upstream.scanned_ms = Some(env.now.steady_ms);
+    }
+    if !command.flags.has(Flags::READONLY) && !matches!(command.name, "select" | "caching") {
         client.identity.purpose = Purpose::Primary;
     }
     let may_block = command.flags.has(Flags::BLOCKING)
@@ -134,12 +126,17 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         Handler::Server(Server::Multi) => upstream.in_multi = true,
         Handler::Server(end @ (Server::Exec | Server::Discard)) if upstream.in_multi => {
             upstream.in_multi = false;
+            upstream.is_watching = false;
             selected = upstream.block_database.take().filter(|_| matches!(end, Server::Exec));
             if std::mem::take(&mut upstream.has_broken_watch) && matches!(end, Server::Exec) {
                 return upstream.push(&[b"DISCARD"], if is_muted { Owed::Discard } else { Owed::NullArray });
             }
         }
-        Handler::Server(Server::Unwatch) if !upstream.in_multi => upstream.has_broken_watch = false,
+        Handler::Server(Server::Watch) => upstream.is_watching = true,
+        Handler::Server(Server::Unwatch) if !upstream.in_multi => {
+            upstream.is_watching = false;
+            upstream.has_broken_watch = false;
+        }
         // A blocked client that hangs up is closed at once, so that the primary does not serve it.
         _ if !upstream.in_multi && may_block => {
             client.paused_by.add(PauseReason::BLOCKED);
@@ -158,14 +155,20 @@ impl Shard {
     /// Gives a client a session on the primary, with the block that it has queued. Returns false if the block cannot move.
     pub(super) fn begin_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
         if let Some(multi) = &client.block.queued {
-            let mut commands = multi.batch.requests.iter().map(|request| self.env.commands.get(request.command));
+            let mut places = multi.batch.requests.iter().map(|request| places::usual(&self.env, request.command, true));
             let is_renamed = self.env.commands.find(b"multi").is_none();
-            if is_renamed || multi.failed || commands.any(|command| place_of(command, true) != Place::Primary) {
+            if is_renamed || multi.failed || places.any(|place| place != Place::Primary) {
                 return false;
             }
         }
-        client.placement.pinned.set(true);
+        client.identity.is_resident = may_reside(&self.env, client);
+        let is_tracked = has_portable_tracking(client);
         let upstream = client.upstream.insert(Box::default());
+        upstream.was_pinned = client.placement.pinned.replace(true);
+        upstream.began_ms = self.env.now.steady_ms;
+        if let Some(settings) = client.tracking.as_ref().filter(|_| is_tracked) {
+            push_tracking(upstream, settings);
+        }
         upstream.has_broken_watch = !client.block.watched.is_empty();
         if let Some(multi) = client.block.queued.take() {
             client.identity.purpose = Purpose::Primary;
@@ -183,24 +186,56 @@ impl Shard {
         true
     }
 
+    /// Ends a session that owes no reply, and lets the client continue.
+    pub(super) fn end_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) {
+        let upstream = self.failover.links.close(io, client);
+        if let Some(upstream) = upstream {
+            client.placement.pinned.set(upstream.was_pinned);
+            if let Some(settings) = client.tracking.as_mut().filter(|_| upstream.is_tracked) {
+                settings.caching = upstream.has_caching_flag;
+                client.tracks = settings.tracks_reads();
+                self.invalidator().invalidate_cache_of(client);
+                self.clients.mark_for_flush(client);
+            }
+        }
+        // WAIT must cover the forwarded writes.
+        client.wrote = true;
+        self.clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
+    }
+
+    fn place_of(&self, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
+        let command = self.env.commands.get(id);
+        if is_scan(command) {
+            let may_have_old_cursor = upstream.scanned_ms.is_none()
+                && !args.is(if command.name == "scan" { 1 } else { 2 }, "0")
+                && self.env.now.steady_ms < self.failover.view.changed_ms + FORWARDING_MS;
+            if client.identity.purpose == Purpose::Unknown {
+                return Place::Here;
+            } else if may_have_old_cursor {
+                return Place::Nowhere;
+            }
+        }
+        match places::for_client(&self.env, client, id)
+            .unwrap_or_else(|| places::usual(&self.env, id, upstream.in_multi))
+        {
+            Place::Here if upstream.is_tracked && command.name == "caching" => Place::Primary,
+            Place::BetweenLinks if upstream.has_state() => Place::Nowhere,
+            place => place,
+        }
+    }
+
     /// Routes a command of a forwarded client. Returns `None` if it runs here now.
     #[cold]
     pub(in crate::shard) fn forward(&mut self, client: &mut Client, args: &Args<'_>) -> Option<Step> {
         let resolved = self.env.commands.resolve(args).ok();
-        let is_late = self.env.now.steady_ms >= self.failover.view.window.deadline_ms();
+        let is_late = self.env.now.steady_ms >= self.failover.window_of(&self.env, client).deadline_ms();
         let only_listens = client.subscribed && client.session.proto == Proto::Resp2;
-        let purpose = client.identity.purpose;
-        if self.failover.stays_as_reader(&self.env, client) {
-            client.paused_by.add(PauseReason::SUCCESSOR);
-            self.failover.mark_due(client.socket);
-            return Some(Step::Wait);
-        }
+        self.failover.end_outdated_session(&self.env, client);
         let upstream = client.upstream.as_ref()?;
         let place = match resolved {
+            _ if upstream.is_ending => Place::BetweenLinks,
             _ if is_late => Place::Nowhere,
-            Some((id, _)) if purpose == Purpose::Primary && reconfigures(&self.env, id) => Place::Nowhere,
-            Some((_, command)) if purpose == Purpose::Unknown && is_scan(command) => Place::Here,
-            Some((_, command)) => place_of(command, upstream.in_multi),
+            Some((id, _)) => self.place_of(client, upstream, id, args),
             // The error must abort the block, but a command that is disabled here must not run there.
             None if upstream.in_multi => Place::Nowhere,
             None => Place::Here,
@@ -208,6 +243,11 @@ impl Shard {
         let runs_here = place == Place::Here || only_listens;
         if place == Place::Nowhere {
             Some(self.failover.dismiss(client))
+        } else if place == Place::BetweenLinks {
+            client.upstream.as_mut()?.is_ending = true;
+            client.paused_by.add(PauseReason::SUCCESSOR);
+            self.failover.mark_due(client.socket);
+            Some(Step::Wait)
         } else if upstream.is_full() || runs_here && !upstream.owed.is_empty() {
             client.paused_by.add(PauseReason::SUCCESSOR);
             Some(Step::Wait)

@@ -1,4 +1,4 @@
-"""The cells that no server can fix. They are reported, but do not fail a run. A lost write is never excused."""
+"""The cells whose cause is in the client. They are reported, but do not fail a run. A lost write is never excused."""
 
 import re
 from dataclasses import dataclass
@@ -46,22 +46,6 @@ LIMITS = {
         source="PubSubEndpoint forgets a channel at sunsubscribe, and after a close it dials only the same node.",
         remedy="Subscribe anew after a silence.",
     ),
-    # Only forwarding without an end would avoid the next two.
-    "jedis-idle-close": Limit(
-        "jedis/primary/.*",
-        "failover|sentinel-failover",
-        source="ConnectionPoolConfig does not test a borrowed connection, so the next command finds it closed.",
-        remedy="Set testOnBorrow.",
-        finding=".*Unexpected end of stream.",
-    ),
-    "rueidis-idle-close": Limit(
-        "rueidis/primary/.*",
-        "failover|sentinel-failover",
-        source="_newPipe in pipe.go starts no reader, so the next command finds the connection closed.",
-        remedy="Set AlwaysPipelining, which does not cover blocking commands, or use the Sentinel port.",
-        finding="EOF",
-        ends_with_timeouts=False,
-    ),
     "jedis-cache": Limit(
         "jedis/(primary|cluster)/cache",
         "kill|majority",
@@ -87,6 +71,13 @@ LIMITS = {
         source="Invalidations use a shard channel, as in redisson-shard-channel.",
         remedy="Set shardedSubscriptionMode to OFF.",
         finding="recovered late|did not recover|.*stale cache",
+    ),
+    "redisson-missed-invalidation": Limit(
+        "redisson/.*/cached-map",
+        "failover|sentinel-failover",
+        source="MasterSlaveEntry.nodeDown closes a subscriber first. LocalCacheListener.onSubscribe keeps the cache.",
+        remedy="Set ReconnectionStrategy.CLEAR.",
+        finding=".*stale cache",
     ),
     "redisson-shard-channel": Limit(
         "redisson/cluster/ssubscribe",

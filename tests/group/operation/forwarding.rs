@@ -158,16 +158,17 @@ fn a_forwarded_client_gains_no_right() {
     assert!(on_primary(&group, "CLIENT LIST").text().contains(&format!(" addr={} ", app.local_address())));
     differing.send_raw(b"SET own:2 1\r\nSET foreign 1\r\n").unwrap();
     assert!(differing.closed());
-    app.send_raw(b"AUTH differing pw\r\nSET foreign 1\r\n").unwrap();
+    app.ok("AUTH differing pw");
+    app.send_raw(b"SET foreign 1\r\n").unwrap();
     assert!(app.closed());
     assert_eq!(on_primary(&group, "DBSIZE").int(), 1);
     assert_refused(&group[new], "REPLCONF group-session g 127.0.0.1:1 app 00 0 2 touch", "NOPERM");
 }
 
 #[test]
-fn a_cache_keeps_no_forwarded_read_and_is_emptied_before_the_close() {
+fn a_broadcast_cache_keeps_no_forwarded_read_and_is_emptied_before_the_close() {
     let group = start(&[]);
-    let mut cache = session(&group, "HELLO 3; CLIENT TRACKING ON");
+    let mut cache = session(&group, "HELLO 3; CLIENT TRACKING ON BCAST");
     hand_over(&group);
     cache.send(&["GET", "key"]).unwrap();
     let flush = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
