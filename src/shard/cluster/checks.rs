@@ -90,9 +90,8 @@ impl Shard {
         {
             return None;
         }
-        // Some clients reload their slots from the node that has answered MOVED, and ask another only after an error.
-        if self.cluster.is_isolated() && matches!(self.env.commands.full_name(id), "cluster|slots" | "cluster|shards") {
-            let error = self.cluster.redirection(&self.env, Redirect::Down, client.routing);
+        if let Some(redirect) = stranded::refusal_if_isolated(&self.env, &self.cluster, client, request) {
+            let error = self.cluster.redirection(&self.env, redirect, client.routing);
             return Some(self.reject(io, client, id, &error));
         }
         let demand = match &client.block.queued {

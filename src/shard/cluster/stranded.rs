@@ -6,9 +6,12 @@
 //! [`STRANDED_SUBSCRIBER_MS`]. That paces such retries, and lets other clients ask for the slots on the same connection.
 
 use super::ClusterPart;
+use super::route::Redirect;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::STRANDED_SUBSCRIBER_MS;
+use crate::shard::pipeline::Request;
 use crate::shard::{Env, is_allowed_in_subscriber_mode};
+use crate::slots::cluster_slot_of;
 
 /// Records that a client has lost a shard channel, or was refused one.
 pub(crate) fn note_missing_channel(env: &Env, client: &mut Client) {
@@ -32,6 +35,25 @@ pub(crate) fn end_if_stranded(env: &Env, cluster: &ClusterPart, client: &mut Cli
     }
     client.paused_by.add(PauseReason::ENDING);
     true
+}
+
+/// Returns the refusal that makes a client leave a primary that reaches no other node, for a command without keys.
+pub(super) fn refusal_if_isolated(
+    env: &Env,
+    cluster: &ClusterPart,
+    client: &Client,
+    request: &Request<'_>,
+) -> Option<Redirect> {
+    let member = cluster.topology().group.as_ref()?.fallback?;
+    match env.commands.full_name(request.id) {
+        // Some clients reload their slots from the node that has answered MOVED, and ask another only after an error.
+        "cluster|slots" | "cluster|shards" => Some(Redirect::Down),
+        // GLIDE returns to the channel's node after a close. Lettuce would follow MOVED too, but then drop the messages.
+        "subscribe" | "psubscribe" if client.identity.lib_name.starts_with("Glide") => {
+            Some(Redirect::Moved(cluster_slot_of(request.args.get(1)), member))
+        }
+        _ => None,
+    }
 }
 
 fn has_other_use(env: &Env, client: &Client) -> bool {
