@@ -612,7 +612,7 @@ directives! {
     /// Port on which a member answers the Sentinel protocol. -1 means `port` + 20000, and 0 disables it.
     group_sentinel_port: i64 =
         ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),
-    /// Port on which any member leads to the current primary. Its connections close after a failover. 0 disables it.
+    /// Port on which any member leads to the current primary. Connections close if that one fails. 0 disables it.
     group_primary_port: u16 = ("group-primary-port", [], PORT, "0", Start, Group),
     /// Whether a change of users on a group's primary reaches all members, and in a cluster all groups. After the first
     /// change, the group's users replace those of the configuration. All members need the same value.

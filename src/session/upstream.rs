@@ -49,8 +49,6 @@ pub(crate) struct Upstream {
     /// `None` until a primary serves.
     pub link: Option<Link>,
     pub began_ms: u64,
-    /// Whether the client had to stay on its shard before the link required that.
-    pub was_pinned: bool,
     /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
     pub is_ending: bool,
     pub unsent: Vec<u8>,
@@ -70,8 +68,9 @@ pub(crate) struct Upstream {
     pub is_tracked: bool,
     /// Whether CLIENT CACHING awaits the command that it applies to.
     pub has_caching_flag: bool,
-    /// When the client last used a cursor of the primary.
-    pub scanned_ms: Option<u64>,
+    /// A bit for each kind of scan that has used this session, and the time of the last use.
+    pub begun_scans: u8,
+    pub scanned_ms: u64,
 }
 
 impl Upstream {

@@ -160,6 +160,11 @@ fn used_connections_follow_the_primary_for_good() {
     group[second].conn().ok("RPUSH jobs a");
     assert_eq!(blocked.read().unwrap().items()[1].text(), "a");
     wait_until("no chain of links remains", || !group[third].conn().ok("CLIENT LIST").text().contains(" db=1 "));
+    let address = cache.local_address();
+    wait_until("the primary can close an idle client", || {
+        group[second].conn().ok(&format!("CLIENT KILL ADDR {address}")).int() == 1
+    });
+    cache.read_to_end().unwrap();
     group[second].kill();
     assert!(conns.iter_mut().all(Conn::closed));
 }

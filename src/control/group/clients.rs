@@ -19,6 +19,7 @@ pub(super) struct ClientFeed {
     /// The number of shards that have it.
     shards: usize,
     has_handed_over: bool,
+    is_replica: bool,
 }
 
 impl ClientFeed {
@@ -30,6 +31,7 @@ impl ClientFeed {
         if has_just_handed_over {
             window = Window { began_ms: now_ms, end_ms: now_ms + FORWARDING_MS };
         }
+        self.is_replica = status.primary.as_ref().is_some_and(|primary| *primary != status.address);
         if is_exiting {
             window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
         }
@@ -47,6 +49,14 @@ impl ClientFeed {
         }
         if has_just_handed_over {
             order_all(io, || Order::HandedOver);
+        }
+    }
+
+    /// Gives a former primary's remaining clients the grace period for their last replies.
+    pub(super) fn begin_exit(&mut self) {
+        let window = &mut self.published.window;
+        if self.is_replica && *window != Window::default() && !self.published.is_exiting {
+            window.end_ms = window.end_ms.max(clock::steady_ms());
         }
     }
 

@@ -262,9 +262,12 @@ impl GroupSide {
     }
 
     /// Announces a shutdown. Returns whether it must wait for a hand-over, or for the clients after one.
-    pub(super) fn begin_exit(&mut self, hands_over: bool) -> bool {
+    pub(super) fn begin_exit(&mut self, hands_over: bool, has_primary_port: bool) -> bool {
         self.needs_step = true;
         self.machine.begin_exit(hands_over);
+        if hands_over && has_primary_port {
+            self.clients.begin_exit();
+        }
         !self.machine.may_exit() || hands_over && self.clients.is_forwarding()
     }
 

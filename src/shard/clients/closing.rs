@@ -79,7 +79,7 @@ impl Shard {
                 client.output.sending_bytes == 0 && (client.paused_by.any() || client.output_bytes() > 0);
             let exempt = client.is_listening()
                 || client.blocked.is_some()
-                || client.awaits_upstream()
+                || client.awaits_upstream() && client.output.sending_bytes == 0
                 || waits_for_node
                 || client.credit.awaits_input
                 || client.session.modes.from_primary;

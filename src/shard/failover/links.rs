@@ -123,6 +123,7 @@ impl Failover {
         self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
         if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
             io.stop_receiving(link.socket);
+            self.needs_check = true;
             let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
             // The periodic check is enough for a client that has stopped reading.
             if env.now.steady_ms < client.traffic.active_ms + linger_ms {

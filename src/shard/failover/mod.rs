@@ -128,19 +128,38 @@ impl Failover {
         }
     }
 
-    /// Begins to end a client's session on another member if the primary has changed again, so that no chain of links
-    /// remains. So does a client that has only read and stays here.
+    /// Begins to end a client's session on another member if the primary has changed again, or if the client has only read
+    /// and stays here. Until a session can end, that member forwards it.
     fn end_outdated_session(&mut self, env: &Env, client: &mut Client) {
         let Some(upstream) = &mut client.upstream else { return };
         let stays_as_reader = client.identity.purpose == Purpose::Unknown && !self.has_just_handed_over(env);
         let is_detour = upstream.link.as_ref().is_some_and(|link| {
             env.serves_as_primary() || self.view.primary.as_ref().is_some_and(|primary| *primary != link.member)
         });
-        upstream.is_ending |= stays_as_reader || is_detour && !upstream.has_state();
-        // Its cursor would skip keys on the next primary.
-        if is_detour && upstream.scanned_ms.take().is_some_and(|at_ms| env.now.steady_ms < at_ms + FORWARDING_MS) {
+        upstream.is_ending |= (stays_as_reader || is_detour) && !upstream.has_state();
+        // The primary checks no cursor of its own clients, and that of another node would skip keys.
+        let may_be_scanning = upstream.begun_scans != 0 && env.now.steady_ms < upstream.scanned_ms + FORWARDING_MS;
+        if may_be_scanning && env.serves_as_primary() {
             self.dismiss(client);
         }
+    }
+
+    /// Whether nothing is left to check until the view changes or the client acts.
+    fn is_settled_resident(&self, env: &Env, client: &Client) -> bool {
+        let link = client.upstream.as_ref().and_then(|upstream| upstream.link.as_ref());
+        self.window_of(env, client) == Window::ENDLESS
+            && link.is_some_and(|link| link.greeting_replies == 0)
+            && !client.paused_by.has(PauseReason::DISMISSED)
+    }
+
+    /// Whether an idle resident should get a link, so that the primary lists it and can close it.
+    fn lacks_link(&self, env: &Env, Connection { input, client }: &Connection) -> bool {
+        let is_idle = input.is_empty() && !client.paused_by.any() && !is_owed_reply(client);
+        is_idle
+            && client.upstream.is_none()
+            && client.session.user().is_some()
+            && !env.leads_group()
+            && self.window_of(env, client) == Window::ENDLESS
     }
 
     /// Returns whether a client that needs another member should be closed now.
@@ -175,8 +194,7 @@ impl Failover {
         for connection in clients.iter_mut() {
             let client = &mut connection.client;
             // The client may have sent its held commands to the new primary itself.
-            let has_left = connection.input.ended && !uses_primary_port(env, client);
-            if has_left && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
+            if connection.input.ended && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
                 self.dismiss(client);
             }
             let is_early = self.view.primary.is_none()
@@ -188,7 +206,7 @@ impl Failover {
             };
             let is_leaving = client.upstream.is_some() || client.paused_by.has(PauseReason::DISMISSED);
             if is_leaving || needs_primary && !env.serves_as_primary() {
-                self.needs_check = true;
+                self.needs_check |= !self.is_settled_resident(env, client);
                 self.mark_due(client.socket);
                 if needs_primary && self.is_time_to_leave(env, connection) {
                     self.dismiss(&mut connection.client);
@@ -302,7 +320,11 @@ impl Shard {
         due.sort_unstable_by_key(|socket| socket.index);
         due.dedup();
         due.retain(|socket| {
-            let is_finished = |shard: &mut Shard, Connection { client, .. }: &mut Connection| {
+            let is_finished = |shard: &mut Shard, connection: &mut Connection| {
+                if shard.failover.lacks_link(&shard.env, connection) {
+                    shard.begin_forwarding(io, &mut connection.client);
+                }
+                let client = &mut connection.client;
                 shard.failover.end_outdated_session(&shard.env, client);
                 if client.upstream.as_ref().is_some_and(|upstream| upstream.is_ending && upstream.owed.is_empty()) {
                     shard.end_forwarding(io, client);

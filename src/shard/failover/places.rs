@@ -32,7 +32,11 @@ pub(super) fn needs_primary(command: &Command) -> bool {
 
 /// Whether a command uses a cursor, which is valid only on the node that has returned it.
 pub(super) fn is_scan(command: &Command) -> bool {
-    matches!(command.name, "scan" | "hscan" | "sscan" | "zscan")
+    scan_bit(command) != 0
+}
+
+pub(super) fn scan_bit(command: &Command) -> u8 {
+    ["scan", "hscan", "sscan", "zscan"].iter().position(|name| *name == command.name).map_or(0, |index| 1 << index)
 }
 
 /// Returns a command's place, unless [`for_client`] has one.
@@ -62,7 +66,11 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
         "config|set" | "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load" => Some(Place::Nowhere),
         _ if !may_reside(env, client) => None,
         _ if command.flags.has(Flags::ADMIN) => Some(Place::Nowhere),
-        "ping" | "echo" | "client|id" => Some(Place::Primary),
+        // These can end a residency, and a close just after their success would be harder to handle.
+        "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking" if client.identity.is_resident => {
+            Some(Place::Nowhere)
+        }
+        "ping" | "echo" | "client|id" | "script|kill" | "function|kill" | "function|stats" => Some(Place::Primary),
         _ => (command.group == Group::Server || is_scan(command)).then_some(Place::Primary),
     }
 }

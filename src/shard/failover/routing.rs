@@ -5,7 +5,7 @@
 //! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
 use super::may_reside;
-use super::places::{self, Place, is_scan};
+use super::places::{self, Place, is_scan, scan_bit};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
@@ -108,7 +108,8 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     let command = env.commands.get(id);
     upstream.has_caching_flag = command.name == "caching";
     if is_scan(command) {
-        upstream.scanned_ms = Some(env.now.steady_ms);
+        upstream.begun_scans |= scan_bit(command);
+        upstream.scanned_ms = env.now.steady_ms;
     }
     if !command.flags.has(Flags::READONLY) && !matches!(command.name, "select" | "caching") {
         client.identity.purpose = Purpose::Primary;
@@ -164,7 +165,6 @@ impl Shard {
         client.identity.is_resident = may_reside(&self.env, client);
         let is_tracked = has_portable_tracking(client);
         let upstream = client.upstream.insert(Box::default());
-        upstream.was_pinned = client.placement.pinned.replace(true);
         upstream.began_ms = self.env.now.steady_ms;
         if let Some(settings) = client.tracking.as_ref().filter(|_| is_tracked) {
             push_tracking(upstream, settings);
@@ -189,15 +189,11 @@ impl Shard {
     /// Ends a session that owes no reply, and lets the client continue.
     pub(super) fn end_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) {
         let upstream = self.failover.links.close(io, client);
-        if let Some(upstream) = upstream {
-            client.placement.pinned.set(upstream.was_pinned);
-            if let Some(settings) = client.tracking.as_mut().filter(|_| upstream.is_tracked) {
-                settings.caching = upstream.has_caching_flag;
-                client.tracks = settings.tracks_reads();
-                self.invalidator().invalidate_cache_of(client);
-                self.clients.mark_for_flush(client);
-            }
+        if upstream.is_some_and(|upstream| upstream.is_tracked) {
+            self.invalidator().invalidate_cache_of(client);
+            self.clients.mark_for_flush(client);
         }
+        self.failover.needs_check = true;
         // WAIT must cover the forwarded writes.
         client.wrote = true;
         self.clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
@@ -206,7 +202,7 @@ impl Shard {
     fn place_of(&self, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
         let command = self.env.commands.get(id);
         if is_scan(command) {
-            let may_have_old_cursor = upstream.scanned_ms.is_none()
+            let may_have_old_cursor = upstream.begun_scans & scan_bit(command) == 0
                 && !args.is(if command.name == "scan" { 1 } else { 2 }, "0")
                 && self.env.now.steady_ms < self.failover.view.changed_ms + FORWARDING_MS;
             if client.identity.purpose == Purpose::Unknown {

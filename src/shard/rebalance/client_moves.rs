@@ -377,7 +377,8 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
         || client.output.overflow.is_some()
         || client.paused_by.has(PauseReason::DISMISSED)
         || client.paused_by.has(PauseReason::ENDING);
-    !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
+    let is_tied = client.placement.pinned.get() || client.upstream.is_some();
+    !(is_tied || is_in_transaction || is_pushed_to || waits || ends)
 }
 
 /// Returns whether a moving client is waiting for this node rather than for its peer: its commands are still running,

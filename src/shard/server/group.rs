@@ -117,6 +117,7 @@ pub(super) fn begin_session(
     client.identity.is_member = false;
     client.identity.is_forwarded = true;
     client.identity.is_delegated = true;
+    client.identity.is_resident = true;
     // WAIT must cover the client's writes on the former primary.
     client.wrote = true;
     failover.set_purpose(env, client, Purpose::Primary);

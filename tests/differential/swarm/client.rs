@@ -50,8 +50,13 @@ impl<'a> Client<'a> {
             Box::new(nodes.pki.connect(node.port + 1, ALICE))
         } else {
             // A Unix socket has a small buffer, so replies soon wait in the node.
-            let conn =
-                if rng.chance(2) { Conn::open_unix(&node.dir.path().join("server.sock")) } else { node.try_conn() };
+            let conn = if rng.chance(2) {
+                Conn::open_unix(&node.dir.path().join("server.sock"))
+            } else if let Some(port) = nodes.primary_port(node).filter(|_| !replica) {
+                Conn::try_open(&format!("127.0.0.1:{port}"))
+            } else {
+                node.try_conn()
+            };
             // The checks after the round notice a node that is down without a reason.
             Box::new(Box::new(conn.map_err(|_| Interrupted)?))
         };

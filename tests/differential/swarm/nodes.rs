@@ -204,9 +204,16 @@ impl<'a> Nodes<'a> {
             Topology::Group => {
                 let members = self.all.iter().map(|node| format!(" 127.0.0.1:{}", self.link_port(node)));
                 lines.push(format!("group swarm{}\ngroup-sentinel-port 0", members.collect::<String>()));
+                lines.extend(self.primary_port(node).map(|port| format!("group-primary-port {port}")));
             }
         }
         lines.join("\n")
+    }
+
+    /// Half of the groups without TLS use that port as their primary port.
+    pub(super) fn primary_port(&self, node: &Node) -> Option<u16> {
+        let plan = self.plan;
+        (plan.topology == Topology::Group && !plan.has_tls && plan.seed.is_multiple_of(2)).then_some(node.port + 1)
     }
 
     fn link_port(&self, node: &Node) -> u16 {

@@ -15,6 +15,8 @@ use std::time::Duration;
 const ROLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest pause between two operations of a client.
 const MAX_THINK_MS: i64 = 20;
+/// The distance from a member's port to its primary port, if it has one.
+pub(super) const PRIMARY_PORT_OFFSET: u16 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Habit {
@@ -24,13 +26,15 @@ pub(super) enum Habit {
     Loyal,
     /// Stays like `Loyal`, and only reads, so that no uncommitted write of its own blocks it on an old primary.
     LoyalReader,
+    /// Stays like `Loyal`, on any member's primary port.
+    Relayed,
 }
 
 impl Habit {
     fn reply_timeout(self) -> Duration {
         match self {
             Habit::Roaming => Duration::from_millis(250),
-            Habit::Loyal | Habit::LoyalReader => Duration::from_secs(2),
+            Habit::Loyal | Habit::LoyalReader | Habit::Relayed => Duration::from_secs(2),
         }
     }
 }
@@ -86,7 +90,8 @@ impl Workload {
         while !self.is_stopped() {
             thread::sleep(Duration::from_millis(rng.between(0, MAX_THINK_MS) as u64));
             let Some(open) = &mut session else {
-                let port = last_port.take().unwrap_or_else(|| self.random_port(&mut rng));
+                let offset = if habit == Habit::Relayed { PRIMARY_PORT_OFFSET } else { 0 };
+                let port = last_port.take().unwrap_or_else(|| self.random_port(&mut rng) + offset);
                 session = Session::open(self.layout, port, ROLE_TIMEOUT)
                     .inspect(|open| open.set_timeout(habit.reply_timeout()));
                 continue;

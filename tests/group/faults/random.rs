@@ -3,7 +3,7 @@
 //! `BASALT_GROUP_FAILOVERS=N` runs until N failovers, half in each test. `BASALT_TEST_SEED` repeats the random choices,
 //! but not the timing of the processes. `--nocapture` shows the faults and the totals.
 
-use super::clients::{Habit, Workload};
+use super::clients::{Habit, PRIMARY_PORT_OFFSET, Workload};
 use super::history::Counts;
 use super::model::Kind;
 use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
@@ -16,8 +16,15 @@ const DEFAULT_FAILOVERS: u64 = 4;
 /// A round has one group and one history. The upper limit lets a long run try many configurations, and fail early.
 const MIN_FAULTS_PER_ROUND: usize = 6;
 pub(super) const MAX_FAULTS_PER_ROUND: usize = 32;
-const CLIENTS: [Habit; 6] =
-    [Habit::Roaming, Habit::Roaming, Habit::Roaming, Habit::Loyal, Habit::LoyalReader, Habit::LoyalReader];
+const CLIENTS: [Habit; 7] = [
+    Habit::Roaming,
+    Habit::Roaming,
+    Habit::Roaming,
+    Habit::Loyal,
+    Habit::LoyalReader,
+    Habit::LoyalReader,
+    Habit::Relayed,
+];
 
 #[test]
 fn histories_are_linearisable_on_one_shard() {
@@ -86,6 +93,10 @@ fn start_group(size: usize, shards: u64, abilities: &Abilities) -> Group {
     let mut group = Group::prepare_proxied(size, &directives);
     if let Some(library) = &abilities.faketime {
         (0..size).for_each(|member| group[member].fake_clock(library));
+    }
+    for member in 0..size {
+        let port = group[member].port + PRIMARY_PORT_OFFSET;
+        group[member].configure("group-primary-port", &port.to_string());
     }
     // A busy machine may need the longer timeout to form the group.
     (0..size).for_each(|member| group[member].configure("group-timeout", RELAXED_TIMEOUT_MS));
