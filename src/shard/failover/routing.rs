@@ -9,7 +9,7 @@ use super::places::{self, Place, is_scan, scan_bit};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
-use crate::commands::{Flags, Handler, Server};
+use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::upstream::{Owed, Purpose, Upstream};
@@ -98,6 +98,15 @@ fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Ow
     }
 }
 
+/// Whether a command shows no intent to write.
+fn only_reads(command: &Command) -> bool {
+    match command.handler {
+        Handler::Server(Server::Select | Server::PubSub) => true,
+        Handler::Server(Server::Script | Server::Function) => matches!(command.name, "exists" | "list" | "dump"),
+        _ => command.flags.has(Flags::READONLY) || command.name == "caching",
+    }
+}
+
 /// Queues a new command for the primary, and follows its effect on the session there.
 fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     let is_muted = client.session.reply_mode != ReplyMode::On;
@@ -111,7 +120,7 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         upstream.begun_scans |= scan_bit(command);
         upstream.scanned_ms = env.now.steady_ms;
     }
-    if !command.flags.has(Flags::READONLY) && !matches!(command.name, "select" | "caching") {
+    if !only_reads(command) {
         client.identity.purpose = Purpose::Primary;
     }
     let may_block = command.flags.has(Flags::BLOCKING)

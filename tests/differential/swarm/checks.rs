@@ -177,6 +177,8 @@ struct Data(BTreeMap<(usize, String), String>);
 
 impl Data {
     fn of(mut conn: Conn) -> Data {
+        // A former primary would otherwise show its successor's data.
+        conn.cmd("READONLY");
         let mut all = BTreeMap::from([((0, "the functions".to_owned()), format!("{:?}", conn.ok("FUNCTION LIST")))]);
         for database in databases(&Info::from(&mut conn).expect("INFO")) {
             conn.ok(&format!("SELECT {database}"));

@@ -69,6 +69,7 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     let (old, _) = hand_over(&group);
     let mut reader = group[old].conn();
     assert!(reader.ok("GET watched").is_nil());
+    reader.ok("FUNCTION LIST");
 
     assert_eq!(plain.ok("HGETALL hash").get("a").unwrap().text(), "1");
     assert_eq!(plain.ok(&format!("EVALSHA {sha} 0")).int(), 7);
