@@ -8,6 +8,9 @@ use crate::resp::framing::Framer;
 use crate::resp::write_command;
 use crate::runtime::SocketId;
 
+/// The scans that one session may have in progress. Continuing an older one closes the client.
+const MAX_OPEN_CURSORS: usize = 64;
+
 /// Which node a client has come for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -25,6 +28,8 @@ pub(crate) enum Owed {
     Deliver,
     /// The client has had its reply, or wants none.
     Discard,
+    /// The reply is delivered, and begins with a cursor.
+    Scan,
     /// The command restores a part of the session. The client is closed if it fails.
     Setup,
     /// The command was a DISCARD in place of EXEC. The client gets the null of a changed key.
@@ -68,9 +73,8 @@ pub(crate) struct Upstream {
     pub is_tracked: bool,
     /// Whether CLIENT CACHING awaits the command that it applies to.
     pub has_caching_flag: bool,
-    /// A bit for each kind of scan that has used this session, and the time of the last use.
-    pub begun_scans: u8,
-    pub scanned_ms: u64,
+    /// The primary's cursors that the client has yet to continue. Any other may be from another node.
+    pub cursors: VecDeque<u64>,
 }
 
 impl Upstream {
@@ -82,6 +86,13 @@ impl Upstream {
         write_command(&mut self.unsent, words.len(), words.iter().copied());
         self.request_bytes += self.unsent.len() - before;
         self.owed.push_back(owed);
+    }
+
+    pub(crate) fn note_scan_reply(&mut self, cursor: Option<u64>) {
+        self.cursors.extend(cursor.filter(|cursor| *cursor != 0));
+        if self.cursors.len() > MAX_OPEN_CURSORS {
+            self.cursors.pop_front();
+        }
     }
 
     /// Whether the client's next command depends on this session.

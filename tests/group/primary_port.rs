@@ -170,6 +170,26 @@ fn used_connections_follow_the_primary_for_good() {
 }
 
 #[test]
+fn a_forwarded_scan_is_complete_or_fails() {
+    let group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let mut conn = through(&group, old);
+    conn.ok(&(0..1000).fold("SADD set".to_owned(), |line, number| format!("{line} m{number}")));
+    let old_cursor = conn.ok("SSCAN set 0").items()[0].text();
+    make_primary(&group, (old + 1) % 3);
+    let mut members = std::collections::BTreeSet::new();
+    let mut cursor = "0".to_owned();
+    while cursor != "0" || members.is_empty() {
+        let page = conn.ok(&format!("SSCAN set {cursor} COUNT 100")).items();
+        members.extend(page[1].items().iter().map(Reply::text));
+        cursor = page[0].text();
+    }
+    assert_eq!(members.len(), 1000);
+    conn.send(&["SSCAN", "set", &old_cursor]).unwrap();
+    assert!(conn.closed());
+}
+
+#[test]
 fn a_member_that_loses_sight_of_the_primary_closes_and_refuses() {
     let group = with_ports(Group::prepare_proxied(3, &[])).started();
     let member = group.others(group.settle())[0];

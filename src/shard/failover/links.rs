@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use hashbrown::HashMap;
 use tracing::{debug, warn};
 
+use super::places::parse_cursor;
 use super::{Failover, uses_primary_port};
 use crate::acl::member::{accepts_reply, greeting, user_digest};
 use crate::base::transit;
@@ -156,6 +157,11 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
         let owed = if reply.starts_with(b">") { Some(Owed::Deliver) } else { upstream.owed.pop_front() };
         match owed.ok_or(UNEXPECTED)? {
             Owed::Deliver => clients.write(client, |out| Writer::new(out, proto).raw(reply)),
+            Owed::Scan => {
+                clients.write(client, |out| Writer::new(out, proto).raw(reply));
+                let cursor = reply.split(|byte| *byte == b'\n').nth(2).and_then(parse_cursor);
+                upstream.note_scan_reply(cursor);
+            }
             Owed::Discard => {}
             Owed::Select { database, is_muted } => {
                 if matches!(reply, [b'+', ..] | [b'*', b'0'..=b'9', ..]) {

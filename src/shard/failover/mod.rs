@@ -23,7 +23,7 @@ mod places;
 pub(super) mod resigning;
 mod routing;
 
-use super::limits::{FORWARDING_GRACE_MS, FORWARDING_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
+use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
 use super::pipeline::{Request, Step};
 use super::{Env, Shard, ShardIo};
 use crate::commands::Flags;
@@ -137,9 +137,9 @@ impl Failover {
             env.serves_as_primary() || self.view.primary.as_ref().is_some_and(|primary| *primary != link.member)
         });
         upstream.is_ending |= (stays_as_reader || is_detour) && !upstream.has_state();
-        // The primary checks no cursor of its own clients, and that of another node would skip keys.
-        let may_be_scanning = upstream.begun_scans != 0 && env.now.steady_ms < upstream.scanned_ms + FORWARDING_MS;
-        if may_be_scanning && env.serves_as_primary() {
+        // An open cursor would skip keys on the next primary.
+        if is_detour && !upstream.cursors.is_empty() {
+            upstream.cursors.clear();
             self.dismiss(client);
         }
     }
@@ -274,7 +274,9 @@ impl Shard {
         }
         let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
         let checks_watch = request.id == self.dispatch.exec_id && !client.block.watched.is_empty();
-        if place.is_none() && !uses_data && !checks_watch && !places::needs_primary(request.command) {
+        // A resigning primary would describe itself as a replica.
+        let asks_role = || matches!(request.command.name, "role" | "info") && may_reside(&self.env, client);
+        if place.is_none() && !uses_data && !checks_watch && !places::needs_primary(request.command) && !asks_role() {
             return None;
         }
         if self.env.serves_as_primary() {

@@ -32,11 +32,11 @@ pub(super) fn needs_primary(command: &Command) -> bool {
 
 /// Whether a command uses a cursor, which is valid only on the node that has returned it.
 pub(super) fn is_scan(command: &Command) -> bool {
-    scan_bit(command) != 0
+    matches!(command.name, "scan" | "hscan" | "sscan" | "zscan")
 }
 
-pub(super) fn scan_bit(command: &Command) -> u8 {
-    ["scan", "hscan", "sscan", "zscan"].iter().position(|name| *name == command.name).map_or(0, |index| 1 << index)
+pub(super) fn parse_cursor(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.trim_end().parse().ok()
 }
 
 /// Returns a command's place, unless [`for_client`] has one.

@@ -5,7 +5,7 @@
 //! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
 use super::may_reside;
-use super::places::{self, Place, is_scan, scan_bit};
+use super::places::{self, Place, is_scan, parse_cursor};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
@@ -13,7 +13,6 @@ use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::upstream::{Owed, Purpose, Upstream};
-use crate::shard::limits::FORWARDING_MS;
 use crate::shard::pipeline::Step;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
@@ -98,6 +97,12 @@ fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Ow
     }
 }
 
+/// Returns the cursor of a scan, unless the command begins one.
+fn continued_cursor(command: &Command, args: &Args<'_>) -> Option<u64> {
+    let index = is_scan(command).then_some(if command.name == "scan" { 1 } else { 2 })?;
+    parse_cursor(args.opt(index)?).filter(|cursor| *cursor != 0)
+}
+
 /// Whether a command shows no intent to write.
 fn only_reads(command: &Command) -> bool {
     match command.handler {
@@ -116,9 +121,10 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     let Some(upstream) = &mut client.upstream else { return };
     let command = env.commands.get(id);
     upstream.has_caching_flag = command.name == "caching";
-    if is_scan(command) {
-        upstream.begun_scans |= scan_bit(command);
-        upstream.scanned_ms = env.now.steady_ms;
+    if let Some(cursor) = continued_cursor(command, args)
+        && let Some(index) = upstream.cursors.iter().position(|open| *open == cursor)
+    {
+        upstream.cursors.remove(index);
     }
     if !only_reads(command) {
         client.identity.purpose = Purpose::Primary;
@@ -156,6 +162,7 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     let owed = match selected {
         Some(database) => Owed::Select { database, is_muted },
         None if is_muted => Owed::Discard,
+        None if is_scan(command) => Owed::Scan,
         None => Owed::Deliver,
     };
     push(env, client, id, args, owed);
@@ -210,20 +217,18 @@ impl Shard {
 
     fn place_of(&self, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
         let command = self.env.commands.get(id);
-        if is_scan(command) {
-            let may_have_old_cursor = upstream.begun_scans & scan_bit(command) == 0
-                && !args.is(if command.name == "scan" { 1 } else { 2 }, "0")
-                && self.env.now.steady_ms < self.failover.view.changed_ms + FORWARDING_MS;
-            if client.identity.purpose == Purpose::Unknown {
-                return Place::Here;
-            } else if may_have_old_cursor {
-                return Place::Nowhere;
-            }
+        if is_scan(command) && client.identity.purpose == Purpose::Unknown {
+            return Place::Here;
+        } else if continued_cursor(command, args).is_some_and(|cursor| !upstream.cursors.contains(&cursor)) {
+            return Place::Nowhere;
         }
+        let request = || self.env.acl_request(id, args, client.session.database);
+        let is_denied = || client.session.restricted_user().is_some_and(|user| user.check(&request()).is_err());
         match places::for_client(&self.env, client, id)
             .unwrap_or_else(|| places::usual(&self.env, id, upstream.in_multi))
         {
             Place::Here if upstream.is_tracked && command.name == "caching" => Place::Primary,
+            Place::Nowhere if !upstream.in_multi && is_denied() => Place::Here,
             Place::BetweenLinks if upstream.has_state() => Place::Nowhere,
             place => place,
         }
