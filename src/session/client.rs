@@ -168,6 +168,8 @@ pub(crate) struct Identity {
     pub is_forwarded: bool,
     /// Whether a former primary has opened the connection for a client whose login it has checked itself.
     pub is_delegated: bool,
+    /// The ID of the member that has opened a delegated session.
+    pub delegating_member: u64,
     pub purpose: Purpose,
     /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
     pub is_resident: bool,
@@ -415,6 +417,7 @@ impl Client {
             is_forwarded: false,
             is_resident: false,
             is_delegated: false,
+            delegating_member: 0,
             purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,

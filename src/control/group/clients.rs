@@ -36,12 +36,15 @@ impl ClientFeed {
             window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
         }
         let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
+        let own = status.members.iter().find(|member| member.address == status.address);
         let view = PrimaryView {
             primary: status.primary.clone(),
             changed_ms,
             gateways: status.gateways.clone(),
             window,
-            is_exiting,
+            keeps_residents: !is_exiting && status.gateways.contains(&status.address),
+            own_id: own.map_or(self.published.own_id, |member| member.id),
+            down: status.members.iter().filter(|member| !member.is_up).map(|member| member.id).collect(),
         };
         if replace(&mut self.shards, io.shards()) != io.shards() || view != self.published {
             order_all(io, || Order::PrimaryView(view.clone()));
@@ -55,7 +58,7 @@ impl ClientFeed {
     /// Gives a former primary's remaining clients the grace period for their last replies.
     pub(super) fn begin_exit(&mut self) {
         let window = &mut self.published.window;
-        if self.is_replica && *window != Window::default() && !self.published.is_exiting {
+        if self.is_replica && *window != Window::default() && self.published.keeps_residents {
             window.end_ms = window.end_ms.max(clock::steady_ms());
         }
     }

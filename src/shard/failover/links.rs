@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 use tracing::{debug, warn};
 
 use super::places::parse_cursor;
-use super::{Failover, uses_primary_port};
+use super::{Failover, PrimaryView, uses_primary_port};
 use crate::acl::member::{accepts_reply, greeting, user_digest};
 use crate::base::transit;
 use crate::config::PrimaryAddress;
@@ -55,16 +55,18 @@ impl ClientLinks {
         self.net.check_timeouts(io, Instant::now());
     }
 
-    fn open(&mut self, env: &Env, io: &mut ShardIo, client: &Client, member: &str) -> Option<Link> {
+    fn open(&mut self, env: &Env, io: &mut ShardIo, client: &Client, view: &PrimaryView) -> Option<Link> {
+        let member = view.primary.as_ref()?;
         let PrimaryAddress { host, port } = PrimaryAddress::of_member(member)?;
         let user = client.session.user()?;
-        let session: [&str; 6] = [
+        let session: [&str; 7] = [
             &client.address(),
             user.name(),
             &user_digest(user),
             &client.session.database.to_string(),
             if client.session.proto == Proto::Resp3 { "3" } else { "2" },
             if client.session.no_touch { "no-touch" } else { "touch" },
+            &view.own_id.to_string(),
         ];
         let (greeting, greeting_replies) = greeting(&env.config, "group-session", &session);
         let target = Target {
@@ -104,12 +106,16 @@ impl Failover {
 
     /// Opens a forwarded client's link, or sends its commands. Returns false if the client cannot reach the primary.
     pub(super) fn advance_link(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+        // A frozen member has lost its clients. Its blocked commands would take elements, and its writes come late.
+        if self.is_orphan(client) {
+            return false;
+        }
         let deadline_ms = self.window_of(env, client).deadline_ms();
         let Some(upstream) = &mut client.upstream else { return true };
         let is_in_time = env.now.steady_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
         let Some(link) = &upstream.link else {
-            let primary = self.view.primary.as_ref().filter(|_| !self.awaits_switch(env, client));
-            let link = primary.and_then(|primary| self.links.open(env, io, client, primary));
+            let link =
+                if self.awaits_switch(env, client) { None } else { self.links.open(env, io, client, &self.view) };
             if let Some(upstream) = &mut client.upstream {
                 upstream.link = link;
             }

@@ -61,7 +61,11 @@ pub(crate) struct PrimaryView {
     /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
     pub gateways: Vec<String>,
     pub window: Window,
-    pub is_exiting: bool,
+    /// Whether this member is one of the gateways, and does not exit.
+    pub keeps_residents: bool,
+    pub own_id: u64,
+    /// The IDs of the other members that do not answer.
+    pub down: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -89,6 +93,14 @@ impl Failover {
     /// Whether a new client can reach the primary through this member.
     pub(super) fn is_gateway(&self, env: &Env) -> bool {
         env.leads_group() || self.has_just_handed_over(env) && !env.config.cluster_enabled
+    }
+
+    pub(super) fn is_down(&self, member: u64) -> bool {
+        self.view.down.contains(&member)
+    }
+
+    fn is_orphan(&self, client: &Client) -> bool {
+        client.identity.is_delegated && self.is_down(client.identity.delegating_member)
     }
 
     /// Records which node a client has come for. Cluster clients follow redirections instead.
@@ -120,8 +132,7 @@ impl Failover {
 
     /// Returns the time in which a client's commands are forwarded.
     fn window_of(&self, env: &Env, client: &Client) -> Window {
-        let has_route = !self.view.gateways.is_empty() && !self.view.is_exiting;
-        if client.identity.is_resident && has_route && may_reside(env, client) {
+        if client.identity.is_resident && self.view.keeps_residents && may_reside(env, client) {
             Window::ENDLESS
         } else {
             self.view.window
@@ -195,6 +206,9 @@ impl Failover {
             let client = &mut connection.client;
             // The client may have sent its held commands to the new primary itself.
             if connection.input.ended && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
+                self.dismiss(client);
+            }
+            if self.is_orphan(client) {
                 self.dismiss(client);
             }
             let is_early = self.view.primary.is_none()

@@ -78,10 +78,10 @@ pub(super) fn check_forward_request(env: &Env, client: &Client, args: &Args<'_>)
     }
 }
 
-/// Whether the command is `REPLCONF group-session NAME ADDRESS USER DIGEST DATABASE PROTOCOL touch|no-touch`, with which
-/// a former primary continues the session of one of its clients.
+/// Whether the command is `REPLCONF group-session NAME ADDRESS USER DIGEST DATABASE PROTOCOL touch|no-touch MEMBER`,
+/// with which a former primary continues the session of one of its clients.
 pub(super) fn is_session_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
-    may_change_purpose(config, client) && args.len() == 9 && args.is(1, "group-session")
+    may_change_purpose(config, client) && args.len() == 10 && args.is(1, "group-session")
 }
 
 /// Replaces a member's session with that of its client. The user must be the same on both members, so that the client
@@ -101,6 +101,8 @@ pub(super) fn begin_session(
     } else if client.session.is_reserved() {
         return Err(MAX_CLIENTS_ERROR);
     }
+    let member = String::from_utf8_lossy(args.get(9)).parse().ok().filter(|member| !failover.is_down(*member));
+    let member = member.ok_or(Error::text("ERR The primary does not reach this member."))?;
     // A client of a Unix socket has no address.
     let peer = String::from_utf8_lossy(args.get(3)).parse().ok().or(client.identity.ends.peer);
     let ends = Endpoints { peer, ..client.identity.ends };
@@ -117,6 +119,7 @@ pub(super) fn begin_session(
     client.identity.is_member = false;
     client.identity.is_forwarded = true;
     client.identity.is_delegated = true;
+    client.identity.delegating_member = member;
     client.identity.is_resident = true;
     // WAIT must cover the client's writes on the former primary.
     client.wrote = true;

@@ -163,7 +163,7 @@ fn a_forwarded_client_gains_no_right() {
     app.send_raw(b"SET foreign 1\r\n").unwrap();
     assert!(app.closed());
     assert_eq!(on_primary(&group, "DBSIZE").int(), 1);
-    assert_refused(&group[new], "REPLCONF group-session g 127.0.0.1:1 app 00 0 2 touch", "NOPERM");
+    assert_refused(&group[new], "REPLCONF group-session g 127.0.0.1:1 app 00 0 2 touch 1", "NOPERM");
 }
 
 #[test]
@@ -187,6 +187,19 @@ fn a_forwarded_client_is_closed_when_the_successor_freezes() {
     conn.send(&["GET", "key"]).unwrap();
     assert!(conn.closed());
     group[new].resume();
+}
+
+#[test]
+fn the_successor_ends_the_sessions_of_a_frozen_member() {
+    let mut group = Group::start(3, &[("group-timeout", "1500")]);
+    let mut worker = session(&group, "PING");
+    let (old, new) = hand_over(&group);
+    worker.send(&["BLPOP", "jobs", "0"]).unwrap();
+    group.wait_for_field(new, "blocked_clients", "1");
+    group[old].pause();
+    group.wait_for_field(new, "blocked_clients", "0");
+    group[old].resume();
+    assert!(worker.closed());
 }
 
 #[test]
