@@ -604,8 +604,12 @@ pub mod tests {
         assert!(resident_bytes().expect("statm is readable") > 0);
     }
 
+    /// Held by the test that takes all counters, and by the one that needs its own.
+    static COUNTERS: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
     #[test]
     fn settled_data_ignores_half_freed_buffers() {
+        let _counters = COUNTERS.lock();
         const BYTES: usize = 64 << 20;
         let _data = std::hint::black_box(Vec::<u8>::with_capacity(BYTES));
         let step = std::sync::Barrier::new(2);
@@ -627,6 +631,7 @@ pub mod tests {
 
     #[test]
     fn allocations_are_counted_with_more_threads_than_slots() {
+        let _counters = COUNTERS.lock();
         assert!(is_about_zero(shared_counter_change_by_many_threads));
     }
 

@@ -138,8 +138,8 @@ fn used_connections_follow_the_primary_for_good() {
 
     let mut count = 0;
     for new in [third, first, second] {
-        cache.ok("CLIENT CACHING YES");
-        cache.ok("GET cached");
+        cache.send_raw(b"CLIENT CACHING YES\r\nGET cached\r\nPING\r\n").unwrap();
+        while cache.read().unwrap() != pong() {}
         through(&group, new).ok("INCR cached");
         let keys = std::iter::repeat_with(|| read_invalidation(&mut cache)).find(|keys| !keys.is_nil());
         assert_eq!(keys.unwrap().items()[0].text(), "cached");
@@ -176,7 +176,11 @@ fn a_forwarded_scan_is_complete_or_fails() {
     let mut conn = through(&group, old);
     conn.ok(&(0..1000).fold("SADD set".to_owned(), |line, number| format!("{line} m{number}")));
     let old_cursor = conn.ok("SSCAN set 0").items()[0].text();
+    let mut queued = through(&group, old);
+    queued.ok("MULTI");
     make_primary(&group, (old + 1) % 3);
+    queued.send(&["SSCAN", "set", "0"]).unwrap();
+    assert!(queued.closed());
     let mut members = std::collections::BTreeSet::new();
     let mut cursor = "0".to_owned();
     while cursor != "0" || members.is_empty() {

@@ -219,7 +219,11 @@ impl Shard {
         let command = self.env.commands.get(id);
         if is_scan(command) && client.identity.purpose == Purpose::Unknown {
             return Place::Here;
-        } else if continued_cursor(command, args).is_some_and(|cursor| !upstream.cursors.contains(&cursor)) {
+        }
+        let has_unknown_cursor =
+            continued_cursor(command, args).is_some_and(|cursor| !upstream.cursors.contains(&cursor));
+        // A cursor within the reply to EXEC would go unrecorded.
+        if has_unknown_cursor || is_scan(command) && upstream.in_multi {
             return Place::Nowhere;
         }
         let request = || self.env.acl_request(id, args, client.session.database);
