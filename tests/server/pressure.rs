@@ -134,6 +134,29 @@ fn a_long_mget_waits_for_credit_only_if_the_node_has_stored_long_strings() {
     }
 }
 
+#[test]
+fn a_burst_of_mgets_of_the_longest_copied_strings_costs_no_connection() {
+    let Some(container) = Container::of_each_version(192 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 4, "allkeys-lru");
+    let value = "v".repeat(16_000);
+    for key in 0..3600 {
+        conn.argv(&["SET", &key.to_string(), &value]);
+    }
+    // The reply just outgrows a buffer, which then doubles.
+    let request = (0..130).fold("MGET".to_owned(), |line, key| format!("{line} {key}")) + "\r\n";
+    for _ in 0..4 {
+        let clients = [(); 80].map(|()| server.conn());
+        std::thread::scope(|scope| {
+            server.signal(libc::SIGSTOP);
+            for mut client in clients {
+                client.send_raw(request.as_bytes()).unwrap();
+                scope.spawn(move || assert_eq!(client.read().unwrap().items().len(), 130));
+            }
+            server.signal(libc::SIGCONT);
+        });
+    }
+}
+
 fn store_items(conn: &mut Conn) -> String {
     let value = "v".repeat(4000);
     for key in 0..250 {

@@ -104,7 +104,7 @@ impl ClientMemory {
             match dispatch.split(id) {
                 Some(split) if split.combine != Combine::Values => {}
                 // The parts and the joined reply each grow by doubling.
-                Some(_) => bounded_bytes += (arguments - 1) * ATTACH_MIN_BYTES.min(4 * max_copied_bytes()),
+                Some(_) => bounded_bytes += (arguments - 1) * 4 * max_copied_bytes(),
                 None if dispatch.cost(id).is_bounded() => {
                     bounded_bytes += arguments.saturating_sub(2).max(1) * ATTACH_MIN_BYTES
                 }
