@@ -11,7 +11,7 @@ const MIN_BYTES: usize = 128;
 #[repr(align(128))]
 struct Longest(AtomicUsize);
 
-/// It is a power of two, so it changes at most seven times.
+/// It is a multiple of [`MIN_BYTES`], so it rarely changes.
 static LONGEST: Longest = Longest(AtomicUsize::new(MIN_BYTES));
 
 /// Returns the most bytes that a reply copies for one plain string.
@@ -24,6 +24,6 @@ pub(crate) fn max_copied_bytes() -> usize {
 pub(super) fn note_string(len: usize) {
     let len = len.min(SHARED_BYTES);
     if len > max_copied_bytes() {
-        LONGEST.0.fetch_max(len.next_power_of_two(), Relaxed);
+        LONGEST.0.fetch_max(len.next_multiple_of(MIN_BYTES), Relaxed);
     }
 }

@@ -103,8 +103,8 @@ impl ClientMemory {
         for (id, arguments) in commands.filter(|(id, _)| env.commands.get(*id).flags.has(Flags::READONLY)) {
             match dispatch.split(id) {
                 Some(split) if split.combine != Combine::Values => {}
-                // The parts and the joined reply each grow by doubling.
-                Some(_) => bounded_bytes += (arguments - 1) * 4 * max_copied_bytes(),
+                // The values are copied into the parts, and from there into the joined reply.
+                Some(_) => bounded_bytes += (arguments - 1) * 2 * max_copied_bytes(),
                 None if dispatch.cost(id).is_bounded() => {
                     bounded_bytes += arguments.saturating_sub(2).max(1) * ATTACH_MIN_BYTES
                 }

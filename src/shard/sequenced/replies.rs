@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Bundle;
 use super::bundle::{Cut, FragmentResult, Output, Part, Unit, UnitKind};
 use super::deferred::DeferredRead;
-use crate::base::swarm::rare_path;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::Error;
 use crate::commands::split::Combine;
@@ -16,7 +16,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Mark, Out, Overflow, Writer};
 use crate::session::batch::{Request, Response};
 use crate::session::client::Client;
-use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
+use crate::shard::limits::{LONG_SLICE_NS, MIN_CREDIT_BYTES, SLICE_NS};
 use crate::shard::pipeline::Dispatch;
 use crate::shard::transactions::multi::execabort_error_for;
 use crate::shard::{Shard, ShardIo};
@@ -30,6 +30,8 @@ struct Reader {
     // The next fragment and piece of the replies
     fragment: usize,
     piece: usize,
+    /// The first piece that [`Reader::measure_piece`] has not seen.
+    unmeasured: usize,
     reply_start: Mark,
     log_start: LogMark,
 }
@@ -40,6 +42,14 @@ impl Reader {
         let end = self.output.ends[self.piece];
         self.piece += 1;
         replace(&mut self.reply_start, end)..end
+    }
+
+    /// Returns the size of the first piece that has been neither read nor measured.
+    fn measure_piece(&mut self) -> usize {
+        let piece = self.unmeasured.max(self.piece);
+        self.unmeasured = piece + 1;
+        let ends = &self.output.ends;
+        ends[piece].bytes - piece.checked_sub(1).map_or(0, |previous| ends[previous].bytes)
     }
 
     #[inline]
@@ -117,6 +127,7 @@ pub(super) struct Joiner {
     log: LogBlock,
     /// Whether any owner has recently served a light client.
     has_light_clients: bool,
+    has_large_replies: bool,
     transit: Transit,
 }
 
@@ -163,7 +174,12 @@ impl Joiner {
         let Some(split) = dispatch.split(request.command) else { unreachable!("the command was split") };
         let args = bundle.batch().args(request);
         split.begin_reply(&mut Writer::new(out, request.origin.proto), &args);
-        for owner in bundle.owners[keys].iter().map(|owner| usize::from(*owner)) {
+        let owners = bundle.owners[keys].iter().map(|owner| usize::from(*owner));
+        if self.has_large_replies && split.combine == Combine::Values {
+            // A buffer that doubles would exceed the reply's credit.
+            out.try_reserve(owners.clone().map(|owner| self.readers[owner].measure_piece()).sum());
+        }
+        for owner in owners {
             let reader = &mut self.readers[owner];
             if split.combine == Combine::Values {
                 reader.copy_piece(out);
@@ -198,6 +214,7 @@ impl Shard {
             reply_bytes += output.replies.buf.len();
             joiner.readers[owner] = Reader { output, ..Reader::default() };
         }
+        joiner.has_large_replies = reply_bytes > threshold!(MIN_CREDIT_BYTES);
         self.sequenced.forecast.on_finished(bundle.read_keys, reply_bytes);
         for units in bundle.units.chunk_by(|a, b| a.socket == b.socket) {
             self.answer_units(&bundle, units, &mut joiner, &mut log);
