@@ -143,6 +143,11 @@ fn clients() -> Table {
             format!("{}; {}", bytes(runtime::FIRST_RECEIVE_BYTES), bytes(shard::MIN_CREDIT_BYTES)),
             "A larger one reserves at most half of the free headroom, or waits. The oldest may always finish.",
         )
+        .row(
+            "unfinished requests that wait for credit",
+            "a quarter of the headroom",
+            "Long commands and blocks are received one at a time, so a slow sender delays the others.",
+        )
         .row("wait of a large value for memory", format!("{} s", shard::MAX_VALUE_WAIT_MS / 1000), CLOSED)
         .row(
             "memory in transit beyond the headroom",

@@ -117,7 +117,32 @@ fn blocks_that_do_not_fit_side_by_side_all_run() {
     assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
 }
 
-/// Stores 1 MB as strings and as a list, and returns the MGET for the strings.
+#[test]
+fn a_stampede_of_large_writes_leaves_room_to_finish_them() {
+    let Some(container) = Container::of_each_version(192 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 2, "allkeys-lru");
+    fill(&mut conn, 88);
+    let members = (0..375).map(|member| format!("{member:08000}"));
+    let request = &encode(&Vec::from_iter(["SADD".into(), "set".into()].into_iter().chain(members)));
+    let mut held = Vec::new();
+    std::thread::scope(|scope| {
+        let writers = [(); 160].map(|()| server.conn()).map(|mut client| {
+            scope.spawn(move || {
+                client.send_raw(request).unwrap();
+                assert!(!client.read().unwrap().is_error());
+            })
+        });
+        while writers.iter().filter(|writer| writer.is_finished()).count() < 120 {
+            held.push(info_number(&mut conn, "mem_clients_normal") / MIB);
+        }
+    });
+    held.sort_unstable();
+    // The last quarter of the headroom is for the request that runs, with its copies.
+    let median_mib = held[held.len() / 2];
+    println!("{median_mib}");
+    assert!(median_mib < 40, "{median_mib} MiB");
+}
+
 #[test]
 fn a_long_mget_waits_for_credit_only_if_the_node_has_stored_long_strings() {
     let writes = [format!("SET long {}", "v".repeat(9000)), "SETRANGE long 9000 x".into()];
@@ -157,6 +182,7 @@ fn a_burst_of_mgets_of_the_longest_copied_strings_costs_no_connection() {
     }
 }
 
+/// Stores 1 MB as strings and as a list, and returns the MGET for the strings.
 fn store_items(conn: &mut Conn) -> String {
     let value = "v".repeat(4000);
     for key in 0..250 {

@@ -37,8 +37,8 @@ use crate::shard::{Env, Message, Notice, ShardIo, post_notice};
 /// The purpose of credit.
 #[derive(Clone, Copy)]
 pub(in crate::shard) enum Need {
-    /// To hold this many bytes of unexecuted input.
-    Input(usize),
+    /// To hold more unexecuted input.
+    Input { held_bytes: usize, allowed_bytes: usize },
     /// The reply to the client's next command.
     Command,
     /// The reply to its next deferred read.
@@ -51,6 +51,10 @@ impl Need {
     /// Returns the value of [`Client::begun_requests`] once the request with this need has begun.
     fn request_of(self, client: &Client) -> u64 {
         client.begun_requests() + u64::from(!self.is_in_flight())
+    }
+
+    fn held_bytes(self) -> usize {
+        if let Need::Input { held_bytes, .. } = self { held_bytes } else { 0 }
     }
 
     fn is_in_flight(self) -> bool {
@@ -82,7 +86,7 @@ impl PassHolder {
             return false;
         }
         let is_unfinished = is_unanswered(input, client, self.request);
-        if let Need::Input(_) = self.need {
+        if let Need::Input { .. } = self.need {
             // A lone value has all its memory from the first byte on.
             let value_bytes = input.parser.large().map_or(0, |value| value.reserved_bytes());
             let is_lone_value = value_bytes > 0 && request_bytes(input, client) - value_bytes < FIRST_RECEIVE_BYTES;
@@ -131,6 +135,9 @@ pub(super) struct CreditQueue {
     claim: u64,
     /// The headroom that stalled clients must give up, because others have waited for [`CLOSABLE_AFTER_MS`].
     overdue_bytes: usize,
+    /// Whether the waiters' unfinished requests hold this shard's part of a quarter of a tight headroom. A request that has
+    /// outgrown its first credit then needs the pass. Otherwise all would grow in small steps until none could finish.
+    is_crowded: bool,
 }
 
 impl CreditQueue {
@@ -157,14 +164,17 @@ impl CreditQueue {
         if !need.is_in_flight() && self.has_used_pass(client) {
             return false;
         }
+        if self.is_crowded && need.held_bytes() >= threshold!(MIN_CREDIT_BYTES) && !self.holds_pass(client.socket) {
+            return false;
+        }
         let overdraft = || self.holds_pass(client.socket).then(|| headroom.reserve_up_to(bytes));
         let Some(reservation) = headroom.reserve(bytes).or_else(overdraft) else { return false };
         let request = need.request_of(client);
         let grant = client.credit.grant.get_or_insert_default();
         grant.reservation.merge(reservation);
         grant.until_request = grant.until_request.max(request);
-        if let Need::Input(input_bytes) = need {
-            grant.input_bytes = input_bytes;
+        if let Need::Input { allowed_bytes, .. } = need {
+            grant.input_bytes = allowed_bytes;
         }
         true
     }
@@ -186,6 +196,8 @@ impl CreditQueue {
             }
         }
         self.take_pass(env, pass, clients);
+        let held_bytes: usize = self.waiters.iter().map(|waiter| waiter.need.held_bytes()).sum();
+        self.is_crowded = headroom.is_tight() && held_bytes > headroom.half() / 2 / env.shared.active_shards();
         self.resume_waiters(env, headroom, clients, io);
         self.claim_pass(env, pass);
         let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
@@ -246,7 +258,7 @@ impl CreditQueue {
 fn resume(env: &Env, clients: &mut ClientTable, client: &mut Client, need: Need) {
     client.output.held_ms = env.now.steady_ms;
     match need {
-        Need::Input(_) => {
+        Need::Input { .. } => {
             client.credit.awaits_input = false;
             clients.schedule(client.socket);
         }
@@ -280,7 +292,7 @@ pub(super) fn return_spent_credit(Connection { input, client }: &mut Connection)
 impl ClientMemory {
     fn queue_for(&mut self, need: Need) -> &mut CreditQueue {
         match need {
-            Need::Input(_) => &mut self.requests,
+            Need::Input { .. } => &mut self.requests,
             Need::Command | Need::DeferredRead | Need::Remote(_) => &mut self.replies,
         }
     }
@@ -313,7 +325,7 @@ impl ClientMemory {
     /// Queues a client for credit. The caller must keep it from doing the work meanwhile.
     pub(in crate::shard) fn await_credit(&mut self, env: &Env, socket: SocketId, need: Need, bytes: usize) {
         // A reply's buffer passes through many sizes as it grows. A request's mostly becomes data.
-        if !matches!(need, Need::Input(_)) {
+        if !matches!(need, Need::Input { .. }) {
             resident::note_shortage();
         }
         self.queue_for(need).waiters.push_back(Waiter { socket, need, bytes, since_ms: env.now.steady_ms });

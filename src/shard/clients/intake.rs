@@ -64,7 +64,7 @@ impl ClientMemory {
         }
         // The input may double, and is copied when it runs.
         let bytes = (4 * held_bytes).max(threshold!(MIN_CREDIT_BYTES));
-        let need = Need::Input(bytes / 2 + value_bytes);
+        let need = Need::Input { held_bytes, allowed_bytes: bytes / 2 + value_bytes };
         let bytes = bytes + value_bytes + self.logged_bytes(value_bytes);
         if self.take_credit(env, client, need, bytes) {
             return true;
