@@ -116,9 +116,14 @@ impl Queue {
         }
     }
 
+    /// Returns the number of filled extents that the disk does not have yet.
+    pub(super) fn pending_writes(&self) -> usize {
+        self.writes.count.load(Relaxed)
+    }
+
     pub(crate) fn takes_writes(&self) -> bool {
         let max_bytes = threshold!(MAX_UNWRITTEN_EXTENTS) * threshold!(EXTENT_BYTES);
-        let bytes = self.writes.count.load(Relaxed) * opened().extents.extent_bytes();
+        let bytes = self.pending_writes() * opened().extents.extent_bytes();
         bytes < max_bytes.min(Margin::now().max_queue_bytes()) && self.failed.load(Relaxed) == 0
     }
 

@@ -85,6 +85,7 @@ impl Tier {
             ("used_bytes", self.extents.used_bytes()),
             ("full", self.is_full().into()),
             ("failing", self.queue.is_failing(clock::steady_ms()).into()),
+            ("pending_writes", self.queue.pending_writes() as u64),
         ];
         let counters = [
             ("values", &stats.values),

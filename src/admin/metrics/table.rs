@@ -227,6 +227,7 @@ pub(super) const INFO: &[Metric] = &[
     gauge("tier_used_bytes", "basalt_tier_used_bytes"),
     gauge("tier_full", "basalt_tier_full"),
     gauge("tier_failing", "basalt_tier_failing"),
+    gauge("tier_pending_writes", "basalt_tier_pending_writes"),
     gauge("tier_values", "basalt_tier_values"),
     gauge("tier_values_bytes", "basalt_tier_values_bytes"),
     counter("tier_hits", "basalt_tier_hits_total"),
