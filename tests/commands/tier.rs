@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::server::basalt_binary;
-use crate::common::{Kind, Node, Rng, data_bytes, free_port, info_number, seed, wait_until};
+use crate::common::{Kind, Node, Rng, data_bytes, free_port, info_number, seed, wait_for_tier_writes, wait_until};
 use crate::compression::{for_keys, random_command};
 
 const MIB: u64 = 1 << 20;
@@ -63,7 +63,19 @@ pub(crate) fn spill_all(conn: &mut Conn, values: u64) {
     conn.ok(&format!("CONFIG SET maxmemory {MAXMEMORY}"));
 }
 
+/// Spills the node's values, pushes them out of the open extents, and waits until only the disk has them.
+pub(crate) fn move_to_disk(conn: &mut Conn, values: u64) {
+    spill_all(conn, values);
+    conn.ok("SELECT 5");
+    assert_eq!(set(conn, 0..600), 0);
+    spill_all(conn, values + 600);
+    conn.ok("FLUSHDB SYNC");
+    conn.ok("SELECT 0");
+    wait_for_tier_writes(conn);
+}
+
 fn damage_first_record(node: &Node) {
+    wait_for_tier_writes(&mut node.conn());
     let file = OpenOptions::new().write(true).open(node.server().dir().join("basalt.tier")).unwrap();
     file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
 }
@@ -103,12 +115,7 @@ fn cold_values_of_each_type_give_the_same_replies_and_most_reads_block_no_shard(
                 let setup = [hello, "FLUSHALL SYNC", &collection(0), &collection(1), "RPUSH names 0 1 2"];
                 assert!(setup.iter().all(|line| !ask(conn, line).is_error()) && set(conn, [2]) == 0);
             }
-            spill_all(&mut conn, 3);
-            // These push the three values out of the open extents.
-            conn.ok("SELECT 5");
-            assert_eq!(set(&mut conn, 0..600), 0);
-            spill_all(&mut conn, 603);
-            ["FLUSHDB SYNC", "SELECT 0"].iter().for_each(|line| drop(conn.ok(line)));
+            move_to_disk(&mut conn, 3);
             let blocked = info_number(&mut conn, "tier_blocking_reads");
             assert_eq!(ask(&mut conn, line), ask(&mut expected, line), "{line}");
             assert!(lines == BLOCKING || info_number(&mut conn, "tier_blocking_reads") == blocked, "{line}");
@@ -248,6 +255,7 @@ fn random_commands_get_the_same_replies_as_without_a_tier() {
         assert_eq!(set(&mut conn, 0..500), 0);
         conn.ok("CONFIG SET maxmemory 1");
         wait_until("all is spilled", || conn.cmd("SET probe x").is_error());
+        wait_for_tier_writes(&mut conn);
         node.set("value-compression", "lz4");
         ["FLUSHDB", "SELECT 0", "CONFIG SET maxmemory 0"].iter().for_each(|line| drop(conn.ok(line)));
     }
@@ -258,6 +266,7 @@ fn random_commands_get_the_same_replies_as_without_a_tier() {
 #[test]
 fn a_reply_that_waits_for_the_disk_keeps_its_value_and_delays_no_other_client() {
     let (node, mut conn) = filled(1, &[]);
+    move_to_disk(&mut conn, KEYS as u64);
     assert!(is_cold(&mut conn, 0));
     conn.ok("DEBUG TIER-FAULTS 3000000 0 0");
     let mut waiting = node.conn();
@@ -267,6 +276,18 @@ fn a_reply_that_waits_for_the_disk_keeps_its_value_and_delays_no_other_client() 
     assert_eq!(info_number(&mut conn, "tier_reads"), 0);
     assert!(waiting.read().unwrap().bytes() == value(0));
     assert_eq!([(); 2].map(|()| waiting.read().unwrap().text()), ["OK", "new"]);
+}
+
+#[test]
+fn values_are_read_from_the_disk_once_no_write_is_pending() {
+    let node = start(3, &[]);
+    let mut conn = node.conn();
+    conn.ok("DEBUG TIER-FAULTS 1000000 0 0");
+    assert_eq!(set(&mut conn, 0..10), 0);
+    move_to_disk(&mut conn, 10);
+    conn.ok("DEBUG TIER-FAULTS 0 0 0");
+    assert!((0..10).all(|key| count_lost(&mut conn, key..key + 1) == 0));
+    assert_eq!(info_number(&mut conn, "tier_reads"), 10);
 }
 
 #[test]
@@ -332,8 +353,9 @@ fn a_full_file_is_reclaimed_although_each_extent_spans_all_keys() {
 #[test]
 fn repeated_reads_bring_a_value_back() {
     let (_node, mut conn) = filled(2, &[]);
-    assert!(count_lost(&mut conn, 0..1) == 0 && is_cold(&mut conn, 0));
-    wait_until("it is promoted", || count_lost(&mut conn, 0..1) == 0 && !is_cold(&mut conn, 0));
+    let key = (0..KEYS).find(|key| is_cold(&mut conn, *key)).unwrap();
+    assert!(count_lost(&mut conn, key..key + 1) == 0 && is_cold(&mut conn, key));
+    wait_until("it is promoted", || count_lost(&mut conn, key..key + 1) == 0 && !is_cold(&mut conn, key));
 }
 
 #[test]

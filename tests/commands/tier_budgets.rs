@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use crate::common::conn::{Conn, Reply, encode_into};
-use crate::common::{Kind, Node, Rng, data_bytes, info_number, wait_until};
+use crate::common::{Kind, Node, Rng, data_bytes, info_number, wait_for_tier_writes, wait_until};
 use crate::compression::for_keys;
 use crate::tier::{KEYS, LRU, MAXMEMORY, count_lost, filled, is_cold, set, start, value};
 
@@ -162,6 +162,7 @@ fn one_save_finds_all_damaged_values() {
     let (node, mut conn) = filled(2, &[LRU]);
     let file = OpenOptions::new().write(true).open(node.server().dir().join("basalt.tier")).unwrap();
     wait_until("the first extents are written", || info_number(&mut conn, "tier_written_bytes") > 30 << 20);
+    wait_for_tier_writes(&mut conn);
     (0..20).for_each(|mib| file.write_all_at(b"damage", (mib << 20) + 100).unwrap());
     file.sync_all().unwrap();
     assert!(conn.cmd("SAVE").is_error());

@@ -2,7 +2,7 @@
 
 use crate::common::conn::Conn;
 use crate::common::{Kind, Node, info_number, wait_until};
-use crate::tier::{is_cold, set, spill_all, start};
+use crate::tier::{is_cold, move_to_disk, spill_all, start};
 
 /// The lengths of keys 0 to 3: on both sides of a power of two, and of several blocks.
 const LENGTHS: [usize; 4] = [4095, 4096, 600, 200_001];
@@ -25,11 +25,7 @@ fn store_cold(conn: &mut Conn) -> u64 {
     spill_all(conn, VALUES);
     // Plain values push the strings out of the open extents.
     conn.ok("CONFIG SET value-compression no");
-    conn.ok("SELECT 5");
-    assert_eq!(set(conn, 0..600), 0);
-    spill_all(conn, VALUES + 600);
-    conn.ok("FLUSHDB SYNC");
-    conn.ok("SELECT 0");
+    move_to_disk(conn, VALUES);
     compressed_bytes
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::{Kind, Node, info_number, wait_until};
 use crate::compression::for_keys;
-use crate::tier::{KEYS, collection, filled, set, spill_all, start, value};
+use crate::tier::{KEYS, collection, filled, move_to_disk, set, start, value};
 
 const SUM_OF_LENGTHS: &str = "local n = 0 for _, key in ipairs(KEYS) do n = n + #redis.call('GET', key) end return n";
 
@@ -17,16 +17,6 @@ fn eval(conn: &mut Conn, script: &str, keys: Range<usize>) -> Reply {
     let mut words = vec!["EVAL".to_owned(), script.to_owned(), keys.len().to_string()];
     words.extend(keys.map(|key| key.to_string()));
     conn.argv(&words)
-}
-
-/// Spills the node's values, and pushes them out of the open extents.
-fn move_to_disk(conn: &mut Conn, values: u64) {
-    spill_all(conn, values);
-    conn.ok("SELECT 5");
-    assert_eq!(set(conn, 0..600), 0);
-    spill_all(conn, values + 600);
-    conn.ok("FLUSHDB SYNC");
-    conn.ok("SELECT 0");
 }
 
 fn with_cold_strings(shards: usize, keys: usize) -> (Node, Conn) {

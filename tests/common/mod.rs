@@ -199,6 +199,12 @@ pub(crate) fn wait_until_data_fits(conn: &mut Conn, limit: u64) {
     wait_until("the data is within the limit", || data_bytes(conn) <= limit + (8 << 10));
 }
 
+/// Waits until the SSD tier has written its filled extents. Until then, reads of their cold values bypass the disk.
+#[track_caller]
+pub(crate) fn wait_for_tier_writes(conn: &mut Conn) {
+    wait_until("the tier's writes have finished", || info_number(conn, "tier_pending_writes") == 0);
+}
+
 /// One field of one line of CLIENT LIST.
 pub(crate) fn line_field<'a>(line: &'a str, field: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='))
