@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::shard::limits::{FORWARDING_GRACE_MS, FORWARDING_MS};
+
 /// The longest interval between checks of the connections' deadlines.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest one, so that many deadlines do not cause as many passes over all connections.
@@ -42,6 +44,10 @@ pub(super) const MAX_GREETING_REPLY_BYTES: usize = 4 << 10;
 pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 /// How long relays stay open after their primary has stopped serving, so that its last replies arrive.
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
+/// How long relays to a removed member stay open. It may have just handed over, and closes them when it stops forwarding.
+pub const REMOVAL_GRACE: Duration = Duration::from_millis(FORWARDING_MS + 2 * FORWARDING_GRACE_MS);
+/// How long an exit waits for the primary's last bytes to reach the relayed clients.
+pub const EXIT_GRACE: Duration = Duration::from_secs(2);
 /// How long a client may take to read the last bytes after the primary has closed its side.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long input is discarded after the last byte is sent. Closing with unread input would reset the connection, and

@@ -15,7 +15,7 @@ pub mod limits;
 mod primary;
 mod sentinel;
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
@@ -122,6 +122,8 @@ struct Ports {
     /// The status that the control executor has published last.
     published: GroupStatus,
     is_stale: bool,
+    /// Set while the process's exit waits for the relays.
+    exit: Option<mpsc::Sender<()>>,
     sentinel: SentinelPort,
     primary: PrimaryPort,
 }
@@ -136,6 +138,7 @@ impl Ports {
             primary: PrimaryPort::new(),
             published: status.clone(),
             is_stale: true,
+            exit: None,
             env: Env { exchange, config, users, status, now, next_sweep: now },
         }
     }
@@ -179,6 +182,11 @@ impl Service for Ports {
         if let Some(verdict) = news.verdict {
             self.sentinel.on_verdict(io, &mut self.env, verdict);
         }
+        if news.exit.is_some() {
+            self.exit = news.exit;
+            io.retain_listeners(|_, _| false);
+            self.primary.begin_exit(io, &mut self.env);
+        }
     }
 
     fn on_event(&mut self, io: &mut PortIo, event: Event<'_>) {
@@ -188,6 +196,7 @@ impl Service for Ports {
                 // More news may have come since the tick began.
                 io.tick_again();
             }
+            Event::Accepted { .. } if self.exit.is_some() => {}
             Event::Accepted { listener: SENTINEL_LISTENER, fd } => self.sentinel.accept(io, &self.env, fd),
             Event::Accepted { fd, .. } => self.primary.accept(io, &mut self.env, fd),
             Event::AcceptFailed { error, .. } => {
@@ -207,6 +216,9 @@ impl Service for Ports {
             self.sentinel.sweep(io, env);
             self.primary.sweep(io, env);
             env.next_sweep = env.next_sweep.max(env.now + MIN_SWEEP_INTERVAL);
+        }
+        if self.exit.is_some() && self.primary.may_exit() {
+            self.exit = None;
         }
     }
 

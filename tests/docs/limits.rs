@@ -604,6 +604,11 @@ fn groups() -> Table {
             bytes(ports::RELAY_PAUSE_BYTES),
             "The other side is not read, so TCP holds it back.",
         )
+        .row(
+            "primary port: time for a relay to end when its member exits; when it leads to a removed member",
+            format!("{} s; {} s", ports::EXIT_GRACE.as_secs(), ports::REMOVAL_GRACE.as_secs()),
+            "The client is closed without its last replies, and its cache is not emptied.",
+        )
 }
 
 fn group_cluster() -> Table {

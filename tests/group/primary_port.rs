@@ -169,6 +169,60 @@ fn used_connections_follow_the_primary_for_good() {
     assert!(conns.iter_mut().all(Conn::closed));
 }
 
+/// Connects a client that has a key in its cache.
+fn cache_through(group: &Group, member: usize) -> Conn {
+    let mut cache = through(group, member);
+    for line in ["HELLO 3", "CLIENT TRACKING ON", "GET cached"] {
+        cache.ok(line);
+    }
+    cache
+}
+
+/// Fills a cache again after a hand-over has emptied it.
+fn refill(cache: &mut Conn) {
+    assert!(read_invalidation(cache).is_nil());
+    assert!(cache.ok("GET cached").is_nil());
+}
+
+/// Jedis serves from its cache without noticing a close.
+#[track_caller]
+fn assert_emptied_and_closed(mut cache: Conn) {
+    let rest = cache.read_to_end().unwrap();
+    assert!(rest.ends_with(b">2\r\n$10\r\ninvalidate\r\n_\r\n"), "{}", rest.escape_ascii());
+}
+
+#[test]
+fn caches_are_emptied_when_any_member_on_their_way_stops() {
+    let mut group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let [new, relaying] = [1, 2].map(|step| (old + step) % 3);
+    let mut residents = [old, new, relaying].map(|member| cache_through(&group, member));
+    make_primary(&group, new);
+    residents.iter_mut().for_each(refill);
+    let [on_old, through_new, through_relaying] = residents;
+    for (member, mut caches) in [(relaying, vec![through_relaying]), (old, vec![on_old, through_new]), (new, vec![])] {
+        caches.push(cache_through(&group, member));
+        assert!(group[member].stop().success());
+        caches.into_iter().for_each(assert_emptied_and_closed);
+        group[member].start();
+        group.settle();
+    }
+}
+
+#[test]
+fn a_removed_primary_forwards_its_relayed_clients_before_it_closes_them() {
+    let group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let relaying = (old + 1) % 3;
+    let mut cache = cache_through(&group, relaying);
+    group[relaying].conn().ok(&format!("GROUP REMOVE {}", group[old].address));
+    group.wait_for_field(relaying, "group_members", "2");
+    refill(&mut cache);
+    // This outlasts the grace period of a relay to a failed member.
+    assert!(cache.ok("BLPOP jobs 0.3").is_nil());
+    assert_emptied_and_closed(cache);
+}
+
 #[test]
 fn a_forwarded_scan_is_complete_or_fails() {
     let group = start(&[("group-timeout", "5000")]);

@@ -426,6 +426,7 @@ impl ControlExecutor {
     }
 
     /// Ends all acknowledgements, and records what the data files must hold for this member to count after a restart.
+    /// Then closes the member's ports.
     pub(super) fn close_group(&mut self) {
         let data = self.group_data();
         let Some(group) = self.group.as_deref_mut().filter(|group| !group.is_closed) else { return };
@@ -435,6 +436,9 @@ impl ControlExecutor {
                 "Group: {} cannot be written: {error}. After a restart this member must catch up first.",
                 state_file::FILE_NAME
             );
+        }
+        if let Some(ports) = &group.ports {
+            ports.close();
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Keeps the Sentinel port and the primary port informed of the group's state, and takes their requests.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use crate::group::Group;
 use crate::observe::group::GroupStatus;
+use crate::ports::limits::EXIT_GRACE;
 use crate::shard::{GroupPorts, ShardIo};
 
 /// The token of the descriptor that signals SENTINEL FAILOVER.
@@ -30,6 +31,13 @@ impl PortFeed {
         if self.ports.take_hand_over_request() {
             self.verdict = Some(machine.ask_for_hand_over());
         }
+    }
+
+    /// Closes the ports before an exit. Blocks until the relays have ended, or for [`EXIT_GRACE`].
+    pub(super) fn close(&self) {
+        let (exit, ended) = mpsc::channel();
+        self.ports.publish(|news| news.exit = Some(exit));
+        let _ = ended.recv_timeout(EXIT_GRACE);
     }
 
     /// Publishes the status after a step of the machine.

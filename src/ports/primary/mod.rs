@@ -8,7 +8,7 @@
 //! - Nothing is read from a client before the primary has accepted it, so a failed attempt can be repeated.
 //! - The member's own TLS session ends with the greeting. The client's runs from end to end, so the primary itself
 //!   verifies the client's certificate, and a member cannot claim one.
-//! - A relay ends when its primary neither serves nor forwards to a successor.
+//! - A relay ends when its primary neither serves nor forwards to a successor, or when this member exits.
 
 mod relay;
 
@@ -217,7 +217,7 @@ impl PrimaryPort {
     pub(super) fn on_status(&mut self, io: &mut PortIo, env: &mut Env) {
         if self.gateways != env.status.gateways {
             self.gateways = env.status.gateways.clone();
-            self.relays.end_all_except_to(env, &self.gateways);
+            self.relays.end_all_except_to(io, env, &self.gateways);
         }
         let primary = env.status.primary.clone().map(|address| (address, env.status.epoch));
         if primary != self.primary {
@@ -225,6 +225,17 @@ impl PrimaryPort {
             self.cancel_attempts(io, env, |_| true);
             self.retry_waiting(io, env);
         }
+    }
+
+    /// Closes the clients that have not reached the primary, and begins to end the relays.
+    pub(super) fn begin_exit(&mut self, io: &mut PortIo, env: &mut Env) {
+        self.cancel_attempts(io, env, |_| true);
+        self.waiting.clear();
+        self.relays.end_all(io);
+    }
+
+    pub(super) fn may_exit(&self) -> bool {
+        self.relays.have_ended()
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {

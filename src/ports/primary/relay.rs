@@ -4,6 +4,8 @@
 //! - A side is read only while the other has less than [`RELAY_PAUSE_BYTES`] queued.
 //! - The end of one side's input reaches the other side after all earlier bytes.
 //! - Whatever the primary has sent is delivered, even if the client is still sending.
+//! - This member ends a relay by ending the primary's input. The primary then sends its last replies and empties the
+//!   client's cache, which a relay cannot do within TLS. Only a deadline cuts a relay off.
 
 use std::collections::HashMap;
 use std::net::Shutdown;
@@ -14,7 +16,7 @@ use slab::Slab;
 use socket2::SockRef;
 
 use crate::net::tls;
-use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES};
+use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
 use crate::runtime::{Event, SocketId};
@@ -64,6 +66,8 @@ struct Relay {
     primary: Option<Side>,
     /// The primary's address when the relay began.
     member: Option<String>,
+    /// Whether the client's further input is discarded.
+    is_ending: bool,
     deadline: Option<Instant>,
 }
 
@@ -73,7 +77,7 @@ impl Relay {
         let was_shut = self.client.is_shut;
         self.client.flush(io, self.primary.is_none());
         if let Some(primary) = &mut self.primary {
-            primary.flush(io, self.client.has_input_ended);
+            primary.flush(io, self.client.has_input_ended || self.is_ending);
             primary.regulate(io, self.client.unsent.len());
         }
         self.client.regulate(io, self.primary.as_ref().map_or(0, |primary| primary.unsent.len()));
@@ -81,6 +85,14 @@ impl Relay {
             self.end_within(env, LINGER);
         }
         !(self.client.is_shut && self.client.has_input_ended)
+    }
+
+    /// Ends the primary's input after the bytes that are queued for it.
+    fn begin_end(&mut self, io: &mut PortIo) {
+        self.is_ending = true;
+        if let Some(primary) = &mut self.primary {
+            primary.flush(io, true);
+        }
     }
 
     fn end_within(&mut self, env: &mut Env, delay: Duration) {
@@ -109,6 +121,7 @@ impl Relays {
             client,
             primary: Some(primary),
             member: env.status.primary.clone(),
+            is_ending: false,
             deadline: None,
         });
         self.keys.extend(sockets.map(|socket| (socket, key)));
@@ -118,8 +131,13 @@ impl Relays {
     /// Sends a client one reply, after a TLS handshake if the port has TLS, and closes it.
     pub(super) fn refuse(&mut self, io: &mut PortIo, env: &mut Env, fd: OwnedFd, reply: &[u8]) {
         let Ok(transport) = env.config.replication_tls().as_ref().map(tls::Context::accept).transpose() else { return };
-        let mut relay =
-            Relay { client: Side::attach(io, fd, reply.to_vec()), primary: None, member: None, deadline: None };
+        let mut relay = Relay {
+            client: Side::attach(io, fd, reply.to_vec()),
+            primary: None,
+            member: None,
+            is_ending: false,
+            deadline: None,
+        };
         let socket = relay.client.socket;
         relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
         match transport {
@@ -135,7 +153,9 @@ impl Relays {
         let is_client = socket == relay.client.socket;
         match (event, &mut relay.primary) {
             (Event::Received { data, .. }, _) if !is_client => relay.client.unsent.extend_from_slice(data),
-            (Event::Received { data, .. }, Some(primary)) if !primary.is_shut => primary.unsent.extend_from_slice(data),
+            (Event::Received { data, .. }, Some(primary)) if !primary.is_shut && !relay.is_ending => {
+                primary.unsent.extend_from_slice(data)
+            }
             (Event::Ended { error: None, .. }, _) if is_client => relay.client.has_input_ended = true,
             (Event::Ended { .. } | Event::SendFailed { .. } | Event::Connected { error: Some(_), .. }, _)
                 if is_client =>
@@ -165,12 +185,29 @@ impl Relays {
         }
     }
 
-    /// Ends the relays that lead to none of the `gateways`.
-    pub(super) fn end_all_except_to(&mut self, env: &mut Env, gateways: &[String]) {
-        let is_astray = |relay: &Relay| relay.member.as_ref().is_none_or(|member| !gateways.contains(member));
-        for (_, relay) in self.relays.iter_mut().filter(|(_, relay)| relay.primary.is_some() && is_astray(relay)) {
-            relay.end_within(env, FAILOVER_GRACE);
+    /// Ends the relays that lead to none of the `gateways`. A removed member gets the time to close its clients itself.
+    pub(super) fn end_all_except_to(&mut self, io: &mut PortIo, env: &mut Env, gateways: &[String]) {
+        for (_, relay) in self.relays.iter_mut().filter(|(_, relay)| relay.primary.is_some()) {
+            match &relay.member {
+                Some(address) if gateways.contains(address) => {}
+                Some(address) if env.status.members.iter().all(|member| member.address != *address) => {
+                    relay.end_within(env, REMOVAL_GRACE);
+                }
+                Some(_) | None => {
+                    relay.begin_end(io);
+                    relay.end_within(env, FAILOVER_GRACE);
+                }
+            }
         }
+    }
+
+    pub(super) fn end_all(&mut self, io: &mut PortIo) {
+        self.relays.iter_mut().for_each(|(_, relay)| relay.begin_end(io));
+    }
+
+    /// Whether every client has been sent its last byte.
+    pub(super) fn have_ended(&self) -> bool {
+        self.relays.iter().all(|(_, relay)| relay.client.is_shut)
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {

@@ -9,7 +9,7 @@ use std::io;
 use std::mem::take;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use super::listeners::LISTENER_PRIMARY;
 use crate::acl::{Change, Denial, Users, list};
@@ -36,6 +36,8 @@ pub(crate) struct PortNews {
     pub killed_users: BTreeSet<String>,
     /// The reply to [`GroupPorts::ask_for_hand_over`].
     pub verdict: Option<Result<(), String>>,
+    /// Announces the process's exit. The ports' thread drops the sender when its relays have ended.
+    pub exit: Option<mpsc::Sender<()>>,
 }
 
 #[derive(Default)]

@@ -71,6 +71,12 @@ impl Shard {
         let pending = client.output_bytes();
         let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working && !client.awaits_upstream() {
+            // The relaying member may have ended the input, unknown to the client. A dismissal empties its cache.
+            if connection.input.ended && client.identity.is_forwarded && client.tracking.is_some() {
+                self.failover.dismiss(client);
+                io.tick_again();
+                return Disposition::Keep;
+            }
             return Disposition::Close;
         }
         if client.output.overflow == Overflow::Headroom {

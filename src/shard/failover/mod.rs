@@ -123,7 +123,7 @@ impl Failover {
     }
 
     /// Closes a client after the replies that it is owed. Its further commands do not run.
-    fn dismiss(&mut self, client: &mut Client) -> Step {
+    pub(super) fn dismiss(&mut self, client: &mut Client) -> Step {
         client.paused_by.add(PauseReason::DISMISSED);
         self.mark_due(client.socket);
         self.needs_check = true;
