@@ -24,3 +24,5 @@ pub(crate) const MAX_WITHHELD_PARTS: usize = 4;
 /// The commands, and their bytes, after which a forwarded client waits for the new primary's replies.
 pub(crate) const MAX_FORWARDED_COMMANDS: usize = 256;
 pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 10;
+/// The scans that a forwarded client may have in progress. Continuing an older one closes the client.
+pub const MAX_OPEN_CURSORS: usize = 64;

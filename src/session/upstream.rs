@@ -2,14 +2,11 @@
 
 use std::collections::VecDeque;
 
-use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS};
+use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS};
 use crate::base::swarm::threshold;
 use crate::resp::framing::Framer;
 use crate::resp::write_command;
 use crate::runtime::SocketId;
-
-/// The scans that one session may have in progress. Continuing an older one closes the client.
-const MAX_OPEN_CURSORS: usize = 64;
 
 /// Which node a client has come for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

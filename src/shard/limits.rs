@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES, SPARE_BUFFERS};
+pub use crate::session::limits::{
+    KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_OPEN_CURSORS, MAX_PENDING_REPLIES, SPARE_BUFFERS,
+};
 
 /// Maximum commands that one connection runs per tick. The rest waits for the next tick, so that one pipeline cannot
 /// delay other clients.

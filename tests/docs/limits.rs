@@ -510,6 +510,11 @@ fn groups() -> Table {
             "Idle clients are closed. A second later, busy ones are closed after their outstanding replies. Active clients of a primary port stay.",
         )
         .row(
+            "unfinished scans of a forwarded client",
+            shard::MAX_OPEN_CURSORS,
+            "The oldest cursor is forgotten. Continuing that scan closes the client.",
+        )
+        .row(
             "time that a shard or the disk makes no progress; a script's own running time, without its waits",
             directive("group-stall-timeout"),
             "A primary [gives up its role](group-operations.md#a-primary-that-cannot-serve). A replica gets no hand-over.",

@@ -248,6 +248,24 @@ fn a_forwarded_scan_is_complete_or_fails() {
 }
 
 #[test]
+fn a_forwarded_client_with_too_many_scans_loses_the_oldest() {
+    let group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let mut conn = through(&group, old);
+    conn.ok(&(0..1000).fold("SADD set".to_owned(), |line, number| format!("{line} m{number}")));
+    make_primary(&group, (old + 1) % 3);
+    let mut begin_scan = |count: usize| conn.ok(&format!("SSCAN set 0 COUNT {count}")).items()[0].text();
+    let oldest = begin_scan(500);
+    let kept: Vec<String> = (0..basalt::shard::limits::MAX_OPEN_CURSORS).map(|_| begin_scan(1)).collect();
+    for cursor in kept {
+        assert!(cursor != "0" && cursor != oldest);
+        assert_eq!(conn.ok(&format!("SSCAN set {cursor} COUNT 10000 MATCH none")).items()[0].text(), "0");
+    }
+    conn.send(&["SSCAN", "set", &oldest]).unwrap();
+    assert_eq!(conn.read_to_end().unwrap(), b"");
+}
+
+#[test]
 fn a_member_that_loses_sight_of_the_primary_closes_and_refuses() {
     let group = with_ports(Group::prepare_proxied(3, &[])).started();
     let member = group.others(group.settle())[0];
