@@ -51,6 +51,8 @@ pub(crate) struct Upstream {
     /// `None` until a primary serves.
     pub link: Option<Link>,
     pub began_ms: u64,
+    /// Whether the link could not be opened yet, so that the client's commands wait.
+    pub is_held: bool,
     /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
     pub is_ending: bool,
     pub unsent: Vec<u8>,

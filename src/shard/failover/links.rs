@@ -117,6 +117,7 @@ impl Failover {
             let link =
                 if self.awaits_switch(env, client) { None } else { self.links.open(env, io, client, &self.view) };
             if let Some(upstream) = &mut client.upstream {
+                upstream.is_held = link.is_none();
                 upstream.link = link;
             }
             return is_in_time && !self.view.gateways.is_empty();

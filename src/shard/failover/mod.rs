@@ -204,10 +204,6 @@ impl Failover {
         self.needs_check = self.view.primary.is_none() || self.has_just_handed_over(env);
         for connection in clients.iter_mut() {
             let client = &mut connection.client;
-            // The client may have sent its held commands to the new primary itself.
-            if connection.input.ended && client.upstream.take_if(|upstream| upstream.link.is_none()).is_some() {
-                self.dismiss(client);
-            }
             if self.is_orphan(client) {
                 self.dismiss(client);
             }
@@ -341,6 +337,10 @@ impl Shard {
                     shard.begin_forwarding(io, &mut connection.client);
                 }
                 let client = &mut connection.client;
+                // The client may have sent its held commands to the new primary itshard.failover.
+                if connection.input.ended && client.upstream.take_if(|upstream| upstream.is_held).is_some() {
+                    shard.failover.dismiss(client);
+                }
                 shard.failover.end_outdated_session(&shard.env, client);
                 if client.upstream.as_ref().is_some_and(|upstream| upstream.is_ending && upstream.owed.is_empty()) {
                     shard.end_forwarding(io, client);

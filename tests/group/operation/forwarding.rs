@@ -107,6 +107,25 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     assert_refused(&group[old], "INCR watched", "READONLY");
 }
 
+/// On `+switch-master`, go-redis closes its connections and repeats their unanswered commands on the new primary.
+#[test]
+fn a_held_command_is_dropped_when_its_client_leaves() {
+    let group = start(&[]);
+    // A command that comes too late to be held is answered, and the next hand-over gives another chance.
+    wait_until("a held command is dropped", || {
+        let old = group.settle();
+        let [mut leaving, mut staying] = [(); 2].map(|()| session(&group, "DEL count"));
+        group[old].conn().ok("FAILOVER");
+        group.wait_for_field(old, "role", "slave");
+        group.primary_among(&group.others(old));
+        leaving.send(&["INCR", "count"]).unwrap();
+        leaving.finish_writing();
+        let is_dropped = leaving.read_to_end().unwrap().is_empty();
+        assert_eq!(staying.ok("INCR count").int(), if is_dropped { 1 } else { 2 });
+        is_dropped
+    });
+}
+
 #[test]
 fn blocked_commands_continue_on_the_successor() {
     let group = start(&[]);
