@@ -1,6 +1,7 @@
 //! The state of one connected client: its session, unparsed input and pending output.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -166,10 +167,8 @@ pub(crate) struct Identity {
     pub unix_path: Option<Box<str>>,
     /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
     pub is_forwarded: bool,
-    /// Whether a former primary has opened the connection for a client whose login it has checked itself.
-    pub is_delegated: bool,
-    /// The ID of the member that has opened a delegated session.
-    pub delegating_member: u64,
+    /// The ID of the former primary that has opened the connection, for a client whose login it has checked itself.
+    pub delegated_by: Option<NonZeroU64>,
     pub purpose: Purpose,
     /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
     pub is_resident: bool,
@@ -416,8 +415,7 @@ impl Client {
             unix_path: unix_path.map(Box::from),
             is_forwarded: false,
             is_resident: false,
-            is_delegated: false,
-            delegating_member: 0,
+            delegated_by: None,
             purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,

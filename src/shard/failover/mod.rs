@@ -23,6 +23,8 @@ mod places;
 pub(super) mod resigning;
 mod routing;
 
+use std::num::NonZeroU64;
+
 use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
 use super::pipeline::{Request, Step};
 use super::{Env, Shard, ShardIo};
@@ -95,12 +97,12 @@ impl Failover {
         env.leads_group() || self.has_just_handed_over(env) && !env.config.cluster_enabled
     }
 
-    pub(super) fn is_down(&self, member: u64) -> bool {
-        self.view.down.contains(&member)
+    pub(super) fn is_down(&self, member: NonZeroU64) -> bool {
+        self.view.down.contains(&member.get())
     }
 
     fn is_orphan(&self, client: &Client) -> bool {
-        client.identity.is_delegated && self.is_down(client.identity.delegating_member)
+        client.identity.delegated_by.is_some_and(|member| self.is_down(member))
     }
 
     /// Records which node a client has come for. Cluster clients follow redirections instead.

@@ -1,6 +1,7 @@
 //! GROUP, and the start of a link between members or of a forwarded client. `control/group/` does the work.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -101,7 +102,7 @@ pub(super) fn begin_session(
     } else if client.session.is_reserved() {
         return Err(MAX_CLIENTS_ERROR);
     }
-    let member = String::from_utf8_lossy(args.get(9)).parse().ok().filter(|member| !failover.is_down(*member));
+    let member = String::from_utf8_lossy(args.get(9)).parse::<NonZeroU64>().ok().filter(|id| !failover.is_down(*id));
     let member = member.ok_or(Error::text("ERR The primary does not reach this member."))?;
     // A client of a Unix socket has no address.
     let peer = String::from_utf8_lossy(args.get(3)).parse().ok().or(client.identity.ends.peer);
@@ -118,8 +119,7 @@ pub(super) fn begin_session(
     client.identity.ends = ends;
     client.identity.is_member = false;
     client.identity.is_forwarded = true;
-    client.identity.is_delegated = true;
-    client.identity.delegating_member = member;
+    client.identity.delegated_by = Some(member);
     client.identity.is_resident = true;
     // WAIT must cover the client's writes on the former primary.
     client.wrote = true;

@@ -83,7 +83,7 @@ impl Shard {
                 Ok(())
             });
         }
-        if client.identity.is_delegated && self.env.commands.get(id).flags.has(Flags::ADMIN) {
+        if client.identity.delegated_by.is_some() && self.env.commands.get(id).flags.has(Flags::ADMIN) {
             return self.answer(client, id, args, |_, _, _| Err(group::DELEGATED));
         }
         if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
