@@ -195,7 +195,7 @@ fn clients_follow_planned_and_unplanned_failovers() {
 
 #[test]
 fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
-    let group = Group::start_proxied(3, &[]);
+    let group = Group::start_proxied(3, &[("group-timeout", "3000")]);
     let old = group.settle();
     let (mut conn, mut subscriber) = (sentinel(&group, old), sentinel(&group, old));
     subscriber.ok("PSUBSCRIBE *");
@@ -206,6 +206,8 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     group.isolate(old);
     assert_eq!(next_event(&mut subscriber, "+odown").split(' ').next(), Some("master"));
     group.wait_for_field(old, "group_state", "no-quorum");
+    // The close shows that the ports' thread has the new state too.
+    assert!(rueidis.closed());
     assert_eq!(named_port(&mut conn), None);
     assert_eq!(field(&conn.ok("SENTINEL master g"), "flags"), "s_down,o_down,master,disconnected");
     assert_error(conn.cmd("SENTINEL ckquorum g"), "NOQUORUM");
@@ -217,7 +219,6 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     assert!(conn.ok("INFO").text().contains("status=odown"));
     assert_eq!(conn.cmd("PING"), pong());
     assert!(closes_on(sentinel(&group, old), &["HELLO", "3"]));
-    assert!(rueidis.closed());
 
     let new = group.primary_among(&group.others(old));
     group.network().heal();

@@ -198,7 +198,7 @@ fn a_broadcast_cache_keeps_no_forwarded_read_and_is_emptied_before_the_close() {
 
 #[test]
 fn a_forwarded_client_is_closed_when_the_successor_freezes() {
-    let mut group = Group::start(3, &[("group-timeout", "1500")]);
+    let mut group = start(&[]);
     let mut conn = session(&group, "PING");
     let (_, new) = hand_over(&group);
     conn.ok("SET key 1");
@@ -210,7 +210,7 @@ fn a_forwarded_client_is_closed_when_the_successor_freezes() {
 
 #[test]
 fn the_successor_ends_the_sessions_of_a_frozen_member() {
-    let mut group = Group::start(3, &[("group-timeout", "1500")]);
+    let mut group = start(&[]);
     let mut worker = session(&group, "PING");
     let (old, new) = hand_over(&group);
     worker.send(&["BLPOP", "jobs", "0"]).unwrap();
@@ -235,11 +235,12 @@ fn a_stopping_primary_forwards_before_it_exits() {
 
 #[test]
 fn a_primary_without_a_majority_neither_attracts_nor_keeps_clients() {
-    let mut group = Group::start(3, &[]);
+    let mut group = start(&[("shards", "1")]);
     let old = group.primary();
+    let mut earlier = session(&group, "PING");
     group.others(old).into_iter().for_each(|member| group[member].kill());
     group.wait_for_field(old, "role", "slave");
-    wait_until("writes are refused", || group[old].log().contains("It closes its clients"));
+    assert!(earlier.closed());
     let [mut monitor, mut writer] = [(); 2].map(|()| group[old].conn());
     assert!(writer.cmd("SET key 1").text().starts_with("NOQUORUM"));
     assert!(writer.closed());
