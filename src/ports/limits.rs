@@ -46,8 +46,6 @@ pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 /// How long relays to a removed member stay open. It may have just handed over, and closes them when it stops forwarding.
 pub const REMOVAL_GRACE: Duration = Duration::from_millis(FORWARDING_MS + 2 * FORWARDING_GRACE_MS);
-/// How long an exit waits for the primary's last bytes to reach the relayed clients.
-pub const EXIT_GRACE: Duration = Duration::from_secs(2);
 /// How long a client may take to read the last bytes after the primary has closed its side.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long input is discarded after the last byte is sent. Closing with unread input would reset the connection, and

@@ -373,6 +373,8 @@ pub const FORWARDING_MS: u64 = 7000;
 pub const EXIT_FORWARDING_MS: u64 = 2000;
 /// How much longer it waits for a busy client to become idle.
 pub const FORWARDING_GRACE_MS: u64 = 1000;
+/// How long an exit waits for the primary's last bytes to reach the clients that this member relays.
+pub const RELAY_EXIT_GRACE: Duration = Duration::from_secs(2);
 /// The silence after which a client counts as idle. One that reacts to each reply sends sooner.
 pub(crate) const IDLE_BEFORE_CLOSE_MS: u64 = 3;
 /// How long applications get to act on `+switch-master`, before their held commands are forwarded. go-redis closes its

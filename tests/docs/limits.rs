@@ -611,7 +611,7 @@ fn groups() -> Table {
         )
         .row(
             "primary port: time for a relay to end when its member exits; when it leads to a removed member",
-            format!("{} s; {} s", ports::EXIT_GRACE.as_secs(), ports::REMOVAL_GRACE.as_secs()),
+            format!("{} s; {} s", shard::RELAY_EXIT_GRACE.as_secs(), ports::REMOVAL_GRACE.as_secs()),
             "The client is closed without its last replies, and its cache is not emptied.",
         )
 }

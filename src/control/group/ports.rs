@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use crate::group::Group;
 use crate::observe::group::GroupStatus;
-use crate::ports::limits::EXIT_GRACE;
+use crate::shard::limits::RELAY_EXIT_GRACE;
 use crate::shard::{GroupPorts, ShardIo};
 
 /// The token of the descriptor that signals SENTINEL FAILOVER.
@@ -33,11 +33,11 @@ impl PortFeed {
         }
     }
 
-    /// Closes the ports before an exit. Blocks until the relays have ended, or for [`EXIT_GRACE`].
+    /// Closes the ports before an exit. Blocks until the relays have ended, or for [`RELAY_EXIT_GRACE`].
     pub(super) fn close(&self) {
         let (exit, ended) = mpsc::channel();
         self.ports.publish(|news| news.exit = Some(exit));
-        let _ = ended.recv_timeout(EXIT_GRACE);
+        let _ = ended.recv_timeout(RELAY_EXIT_GRACE);
     }
 
     /// Publishes the status after a step of the machine.
