@@ -58,7 +58,7 @@ def parse_options() -> argparse.Namespace:
     options.binary = options.binary.absolute()
     options.ordinary |= "basalt" not in hosts.run(options.binary, "--version").lower()
     if options.ordinary:
-        options.routes = [route for route in options.routes if route != "primary"]
+        options.routes = [route for route in options.routes if route not in ("primary", "role")]
     if "memtier" in options.clients and not shutil.which("memtier_benchmark"):
         print("partly skipped: memtier: memtier_benchmark is not on the PATH")
         options.clients.remove("memtier")

@@ -4,7 +4,7 @@ import bisect
 import itertools
 from dataclasses import dataclass, field
 
-ROUTES = ["sentinel", "primary", "haproxy", "cluster"]
+ROUTES = ["sentinel", "primary", "haproxy", "role", "cluster"]
 DIRECT = "sentinel primary cluster"
 BASICS = "counter lock pop publish subscribe"
 # A cell works if it has had a success, and no error, for this long.
@@ -22,11 +22,11 @@ class Client:
 
 
 CLIENTS = {
-    "spring": Client("java", f"{DIRECT} haproxy", BASICS),
+    "spring": Client("java", f"{DIRECT} haproxy role", BASICS),
     "lettuce": Client("java", DIRECT, BASICS, "ssubscribe"),
     "jedis": Client("java", DIRECT, f"{BASICS} cache", "ssubscribe"),
     "redisson": Client("java", DIRECT, f"{BASICS} cached-map", "ssubscribe"),
-    "go-redis": Client("go", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
+    "go-redis": Client("go", f"{DIRECT} haproxy role", f"{BASICS} cache", "ssubscribe"),
     "rueidis": Client("go", DIRECT, f"{BASICS} cache", "ssubscribe"),
     "ioredis": Client("node", DIRECT, BASICS, "ssubscribe"),
     "bullmq": Client("node", DIRECT, "add-job worker"),
@@ -64,6 +64,10 @@ class Cell:
     def program(self) -> str:
         # This client blocks its thread for seconds while it reconnects, which would delay the other libraries.
         return "node.sentinel" if self.name.startswith("node-redis/sentinel/") else CLIENTS[self.client].program
+
+    @property
+    def needs_haproxy(self) -> bool:
+        return self.route in ("haproxy", "role")
 
     def works(self, now: float) -> bool:
         since = now - STEADY_SECONDS

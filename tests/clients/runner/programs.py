@@ -38,7 +38,7 @@ FIRST_CHECK_SECONDS = 1.0
 
 def build(cells: list[Cell]) -> None:
     parts = {cell.program.partition(".")[0] for cell in cells}
-    parts |= {cell.route for cell in cells} & {"haproxy"}
+    parts |= {"haproxy" for cell in cells if cell.needs_haproxy}
     subprocess.run([SOURCES / "build.sh", "network", *sorted(parts)], stdout=sys.stderr, check=True)
 
 
@@ -68,7 +68,7 @@ class Programs:
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def start(self, cells: list[Cell]) -> None:
-        if any(cell.route == "haproxy" for cell in cells):
+        if any(cell.needs_haproxy for cell in cells):
             self.spawn("haproxy", ["haproxy", "-db", "-f", f"{SOURCES}/haproxy.cfg"], [])
             time.sleep(FIRST_CHECK_SECONDS)
         for program, command in COMMANDS.items():

@@ -25,6 +25,8 @@ HURRY_SECONDS = 1.0
 MAX_START_ERRORS = 4
 # One hash tag in each third of the slots.
 SPREAD_TAGS = ["{b}", "{c}", "{a}"]
+# The port of `listen role` in haproxy.cfg.
+ROLE_PORT = 6378
 
 
 class Trial:
@@ -50,7 +52,8 @@ class Trial:
         settings = {
             "LOAD_SENTINEL": ",".join(f"{host}:{SENTINEL_PORT}" for host in hosts),
             "LOAD_PRIMARY": ",".join(f"{host}:{PRIMARY_PORT}" for host in dialled),
-            "LOAD_HAPROXY": f"{CLIENT_HOST}:{PORT}",
+            "LOAD_HAPROXY": f"{CLIENT_HOST}:{ROLE_PORT if self.servers.is_ordinary else PORT}",
+            "LOAD_ROLE": f"{CLIENT_HOST}:{ROLE_PORT}",
             "LOAD_CLUSTER": ",".join(map(address, hosts)),
             "LOAD_PREFIX": self.prefix,
             "LOAD_PREFIXES": ",".join(self.prefixes),
