@@ -22,6 +22,12 @@ func connectGoRedis(c cell) (redis.UniversalClient, error) {
 	switch c.route {
 	case "sentinel":
 		options.MasterName = "cache"
+		if hasTimeouts {
+			// Leaving a frozen Sentinel takes 2 * (MaxRetries + 1) + 1 read timeouts, which must fit in one dial.
+			options.ReadTimeout = time.Second
+			options.MaxRetries = 1
+			options.DialTimeout = 6 * time.Second
+		}
 		return redis.NewFailoverClient(options.Failover()), nil
 	case "cluster":
 		cluster := options.Cluster()
