@@ -65,6 +65,22 @@ LIMITS = {
         remedy="Lower timeout, retryDelay and scanInterval.",
         finding="recovered late",
     ),
+    "redisson-closes": Limit(
+        "redisson/sentinel/.*",
+        "failover|sentinel-failover",
+        source="MasterSlaveEntry.changeMaster calls nodeDown, which closes connections that still await a reply.",
+        remedy="Use the primary port.",
+        # Netty prints a closed channel with "!".
+        finding=r"RedisResponseTimeoutException: .* L:\S+ ! R:.*|popped element never arrived",
+        ends_with_timeouts=False,
+    ),
+    "redisson-closed-lock": Limit(
+        "redisson/sentinel/lock",
+        "failover|sentinel-failover|rolling-restart",
+        source="After the close of redisson-closes, RedisExecutor waits 3 s for the reply and up to 2 s to retry.",
+        remedy="Use the primary port, or lower timeout and retryDelay.",
+        finding="recovered late",
+    ),
     "redisson-cached-map": Limit(
         "redisson/cluster/cached-map",
         "add-group|remove-group|transfer|series",
