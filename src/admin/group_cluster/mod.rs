@@ -20,6 +20,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::arguments::{begin_resumable, flag, resumable};
 use super::client::{Address, NODE_PORT, Options, refusal, retry};
+use crate::shard::limits::FORWARDING_MS;
 use crate::slots::SLOTS;
 use admission::Admission;
 use memory::Weights;
@@ -27,6 +28,9 @@ use nodes::Nodes;
 use plan::{Layout, Move};
 use view::Row;
 pub(super) use view::View;
+
+/// How long a removed group must keep redirecting. Clients need as long to notice as after a hand-over.
+const REDIRECTION_TIME: Duration = Duration::from_millis(FORWARDING_MS);
 
 pub(super) fn plan_flags() -> [Arg; 2] {
     [
@@ -145,6 +149,9 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
             _ => Ok(()),
         })?;
         transfers::await_agreement(&mut tool.nodes, others, tool.wait)?;
+        let seconds = REDIRECTION_TIME.as_secs();
+        writeln!(io::stdout(), "The group is removed. Waiting {seconds} seconds for clients to reload the slots")?;
+        std::thread::sleep(REDIRECTION_TIME);
     }
     tool.conclude(&format!("Group '{name}' has left the cluster. Its members can be stopped"))
 }
