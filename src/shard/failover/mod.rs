@@ -339,7 +339,7 @@ impl Shard {
                     shard.begin_forwarding(io, &mut connection.client);
                 }
                 let client = &mut connection.client;
-                // The client may have sent its held commands to the new primary itshard.failover.
+                // The client may have sent its held commands to the new primary itself.
                 if connection.input.ended && client.upstream.take_if(|upstream| upstream.is_held).is_some() {
                     shard.failover.dismiss(client);
                 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use super::start;
 use super::verify::assert_equal;
-use crate::common::{info_number, wait_until};
+use crate::common::{info_number, wait_for_tier_writes, wait_until};
 use crate::support::{Group, Member};
 
 fn start_filled() -> (Group, String) {
@@ -16,6 +16,7 @@ fn start_filled() -> (Group, String) {
 }
 
 fn lose_value(member: &Member) {
+    wait_for_tier_writes(&mut member.conn());
     let file = OpenOptions::new().write(true).open(member.dir().join("basalt.tier")).unwrap();
     file.write_all_at(b"damage", 100).and_then(|()| file.sync_all()).unwrap();
     assert!(member.conn().cmd("DEBUG DIGEST").text().starts_with("IOERR"));
@@ -91,6 +92,7 @@ fn a_hand_over_delivers_cold_replies_from_a_slow_disk_and_does_not_wait_for_a_hu
     for (delay_us, is_delivered) in [(200_000, true), (100_000_000, false)] {
         let old = group.settle();
         let (mut conn, mut reader) = (group[old].conn(), group[old].conn());
+        wait_for_tier_writes(&mut conn);
         let blocking_reads = info_number(&mut conn, "tier_blocking_reads");
         let hits = info_number(&mut conn, "tier_hits");
         conn.ok(&format!("DEBUG TIER-FAULTS {delay_us} 0 0"));
