@@ -75,7 +75,8 @@ class GroupCluster(Cluster):
         run_tool(self.program, "add-group", f"{self.shards[-1].hosts[0]}:{PORT}", self.contact())
 
     def shrink(self) -> None:
-        run_tool(self.program, "remove-group", info(self.shards[-1].hosts[0])["group_name"], self.contact())
+        name = info(self.shards[-1].hosts[0])["group_name"]
+        run_tool(self.program, "remove-group", "--linger", "0", name, self.contact())
 
 
 class ValkeyCluster(Cluster):

@@ -80,7 +80,7 @@ fn upgrade(groups: usize) {
             assert!(node.stop().success());
             *node = start(Launch::basalt(), number);
             await_redundancy(&ports);
-            tool(format!("remove-group g{} {}", number % 2, addresses[0]));
+            tool(format!("remove-group --linger 0 g{} {}", number % 2, addresses[0]));
             tool(format!(
                 "add-group {} {}",
                 addresses[number % 2 * 3 % ports.len()],

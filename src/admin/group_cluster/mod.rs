@@ -16,11 +16,10 @@ mod view;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::arguments::{begin_resumable, flag, resumable};
 use super::client::{Address, NODE_PORT, Options, refusal, retry};
-use crate::shard::limits::FORWARDING_MS;
 use crate::slots::SLOTS;
 use admission::Admission;
 use memory::Weights;
@@ -28,9 +27,6 @@ use nodes::Nodes;
 use plan::{Layout, Move};
 use view::Row;
 pub(super) use view::View;
-
-/// How long a removed group must keep redirecting. Clients need as long to notice as after a hand-over.
-const REDIRECTION_TIME: Duration = Duration::from_millis(FORWARDING_MS);
 
 pub(super) fn plan_flags() -> [Arg; 2] {
     [
@@ -63,7 +59,10 @@ pub(super) fn add_command() -> Command {
 
 pub(super) fn remove_command() -> Command {
     let name = Arg::new("name").value_name("NAME").help("The group's name, or its ID in INFO cluster");
+    // Lettuce and Redisson reload the slots at most every 5 seconds.
+    let linger = Arg::new("linger").long("linger").value_name("SECONDS").value_parser(value_parser!(u16));
     command("remove-group", "Moves a group's slots to the other groups, and takes it out of the cluster.", Some(name))
+        .arg(linger.default_value("7").help("Give clients this time to notice, before the members may be stopped"))
 }
 
 pub(super) fn rebalance_command() -> Command {
@@ -149,9 +148,9 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
             _ => Ok(()),
         })?;
         transfers::await_agreement(&mut tool.nodes, others, tool.wait)?;
-        let seconds = REDIRECTION_TIME.as_secs();
+        let seconds = matches.get_one::<u16>("linger").copied().unwrap_or_default();
         writeln!(io::stdout(), "The group is removed. Waiting {seconds} seconds for clients to reload the slots")?;
-        std::thread::sleep(REDIRECTION_TIME);
+        std::thread::sleep(Duration::from_secs(seconds.into()));
     }
     tool.conclude(&format!("Group '{name}' has left the cluster. Its members can be stopped"))
 }

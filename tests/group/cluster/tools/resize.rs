@@ -52,7 +52,7 @@ fn a_group_comes_and_goes_through_interruptions_and_failovers() {
     assert!(!run(&add).contains("Plan"));
     count_to(&cluster, 2);
 
-    let remove = format!("remove-group g2 {}", cluster[0][cluster[0].primary()].address);
+    let remove = format!("remove-group --linger 0 g2 {}", cluster[0][cluster[0].primary()].address);
     run(&format!("{remove} --dry-run"));
     hold(&cluster, 2, true);
     let tool = Tool::start(&remove);
