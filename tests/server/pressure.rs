@@ -139,7 +139,6 @@ fn a_stampede_of_large_writes_leaves_room_to_finish_them() {
     held.sort_unstable();
     // The last quarter of the headroom is for the request that runs, with its copies.
     let median_mib = held[held.len() / 2];
-    println!("{median_mib}");
     assert!(median_mib < 40, "{median_mib} MiB");
 }
 
