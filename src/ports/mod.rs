@@ -217,8 +217,10 @@ impl Service for Ports {
             self.primary.sweep(io, env);
             env.next_sweep = env.next_sweep.max(env.now + MIN_SWEEP_INTERVAL);
         }
-        if self.exit.is_some() && self.primary.may_exit() {
-            self.exit = None;
+        if self.exit.is_some() {
+            self.exit.take_if(|_| self.primary.may_exit(io));
+            // No event reports that a send queue has become empty.
+            env.wake_after(MIN_SWEEP_INTERVAL);
         }
     }
 

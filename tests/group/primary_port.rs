@@ -210,6 +210,24 @@ fn caches_are_emptied_when_any_member_on_their_way_stops() {
 }
 
 #[test]
+fn an_exit_waits_for_a_relayed_client_that_reads_late_and_keeps_sending() {
+    let mut group = start(&[("group-timeout", "5000")]);
+    // A slow machine may need another attempt, because the exit's wait is limited.
+    wait_until("all replies arrive", || {
+        let relaying = (group.settle() + 1) % 3;
+        let mut conn = through(&group, relaying);
+        conn.send_raw(b"SETRANGE long 400000 x\r\nGET long\r\nECHO last\r\n").unwrap();
+        assert_eq!(conn.read().unwrap().int(), 400_001);
+        group[relaying].server().signal(libc::SIGTERM);
+        std::thread::sleep(Duration::from_millis(700));
+        let last = conn.send(&["PING"]).and_then(|()| conn.read()).and_then(|_| conn.read());
+        assert!(group[relaying].wait_for_end().success());
+        group[relaying].start();
+        last.is_ok_and(|reply| reply.text() == "last")
+    });
+}
+
+#[test]
 fn a_removed_primary_forwards_its_relayed_clients_before_it_closes_them() {
     let group = start(&[("group-timeout", "5000")]);
     let old = group.settle();

@@ -234,8 +234,8 @@ impl PrimaryPort {
         self.relays.end_all(io);
     }
 
-    pub(super) fn may_exit(&self) -> bool {
-        self.relays.have_ended()
+    pub(super) fn may_exit(&self, io: &mut PortIo) -> bool {
+        self.relays.have_ended(io)
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {

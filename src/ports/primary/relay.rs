@@ -19,7 +19,7 @@ use crate::net::tls;
 use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
-use crate::runtime::{Event, SocketId};
+use crate::runtime::{Event, SocketId, unsent_bytes};
 use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
 
 /// One of a relay's connections.
@@ -66,7 +66,7 @@ struct Relay {
     primary: Option<Side>,
     /// The primary's address when the relay began.
     member: Option<String>,
-    /// Whether the client's further input is discarded.
+    /// Whether the client's further input is discarded. A deadline or the exit then closes the relay.
     is_ending: bool,
     deadline: Option<Instant>,
 }
@@ -81,7 +81,7 @@ impl Relay {
             primary.regulate(io, self.client.unsent.len());
         }
         self.client.regulate(io, self.primary.as_ref().map_or(0, |primary| primary.unsent.len()));
-        if self.client.is_shut && !was_shut {
+        if self.client.is_shut && !was_shut && !self.is_ending {
             self.end_within(env, LINGER);
         }
         !(self.client.is_shut && self.client.has_input_ended)
@@ -205,9 +205,11 @@ impl Relays {
         self.relays.iter_mut().for_each(|(_, relay)| relay.begin_end(io));
     }
 
-    /// Whether every client has been sent its last byte.
-    pub(super) fn have_ended(&self) -> bool {
-        self.relays.iter().all(|(_, relay)| relay.client.is_shut)
+    /// Whether every client has received its last byte. After an exit, its next command would reset the connection, and
+    /// the kernel would discard the rest.
+    pub(super) fn have_ended(&self, io: &mut PortIo) -> bool {
+        let mut clients = self.relays.iter().map(|(_, relay)| &relay.client);
+        clients.all(|client| client.is_shut && io.fd(client.socket).map_or(0, unsent_bytes) == 0)
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
