@@ -149,7 +149,9 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
         })?;
         transfers::await_agreement(&mut tool.nodes, others, tool.wait)?;
         let seconds = matches.get_one::<u16>("linger").copied().unwrap_or_default();
-        writeln!(io::stdout(), "The group is removed. Waiting {seconds} seconds for clients to reload the slots")?;
+        if seconds > 0 {
+            writeln!(io::stdout(), "The removal is complete. Clients get {seconds} seconds to reload the slots")?;
+        }
         std::thread::sleep(Duration::from_secs(seconds.into()));
     }
     tool.conclude(&format!("Group '{name}' has left the cluster. Its members can be stopped"))
