@@ -36,6 +36,8 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How much longer than `group-timeout` a new connection waits for a primary. That covers a whole unplanned failover.
 pub const PRIMARY_WAIT_MARGIN: Duration = Duration::from_secs(2);
+/// The wait after which a client's hang-up means that it has given up, rather than that it has sent all its commands.
+pub const HALF_CLOSED_WAIT: Duration = Duration::from_secs(1);
 /// The pause before a waiting connection tries the same primary again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The most bytes that the primary may send in reply to a greeting. Its longest reply is that of protected mode.

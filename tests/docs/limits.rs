@@ -600,8 +600,8 @@ fn groups() -> Table {
             "Clients are sent to the next Sentinel.",
         )
         .row(
-            "primary port: time that a new connection waits for a primary",
-            format!("`group-timeout` plus {} s", ports::PRIMARY_WAIT_MARGIN.as_secs()),
+            "primary port: time that a new connection waits for a primary; if it has hung up",
+            format!("`group-timeout` plus {} s; {} s", ports::PRIMARY_WAIT_MARGIN.as_secs(), ports::HALF_CLOSED_WAIT.as_secs()),
             "It gets `NOQUORUM`, and is closed.",
         )
         .row(

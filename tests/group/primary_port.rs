@@ -297,6 +297,22 @@ fn a_member_that_loses_sight_of_the_primary_closes_and_refuses() {
 }
 
 #[test]
+fn the_commands_of_a_client_that_has_stopped_waiting_do_not_run() {
+    let mut group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let others = group.others(old);
+    group[old].conn().ok("RPUSH jobs job");
+    group[old].pause();
+    let mut conn = through(&group, others[0]);
+    conn.send(&["BLPOP", "jobs", "0"]).unwrap();
+    conn.finish_writing();
+    assert_error(conn.read().unwrap(), "NOQUORUM");
+    let new = group.primary_among(&others);
+    assert_eq!(through(&group, new).ok("LLEN jobs").int(), 1);
+    group[old].resume();
+}
+
+#[test]
 fn the_primary_judges_the_real_client() {
     let group = start(&[
         ("group-timeout", "5000"),

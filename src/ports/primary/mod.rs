@@ -14,12 +14,12 @@ mod relay;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::limits::{MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
+use super::limits::{HALF_CLOSED_WAIT, MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
 use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
 use crate::acl::member::{accepts_reply, greeting};
 use crate::config::PrimaryAddress;
@@ -40,7 +40,15 @@ const MEMBER_REFUSED_REPLY: &[u8] =
 struct Caller {
     fd: OwnedFd,
     peer: SocketAddr,
+    arrived: Instant,
     gives_up: Instant,
+}
+
+impl Caller {
+    /// Whether the client has stopped waiting. Its commands must not run then: a pop would lose its element.
+    fn has_left(&self, now: Instant) -> bool {
+        now >= self.arrived + HALF_CLOSED_WAIT && net::detect_hang_ups(&[self.fd.as_raw_fd()]) == [true]
+    }
 }
 
 /// A connection to the primary that has not been accepted yet.
@@ -101,12 +109,12 @@ impl PrimaryPort {
             return self.relays.refuse(io, env, fd, PROTECTED_MODE_ERROR_REPLY);
         }
         let gives_up = env.now + Duration::from_millis(env.config.group_timeout) + PRIMARY_WAIT_MARGIN;
-        self.lead_to_primary(io, env, Caller { fd, peer, gives_up });
+        self.lead_to_primary(io, env, Caller { fd, peer, arrived: env.now, gives_up });
     }
 
     /// Passes a client to a shard or starts an attempt, or else lets the client wait.
     fn lead_to_primary(&mut self, io: &mut PortIo, env: &mut Env, caller: Caller) {
-        if env.now >= caller.gives_up {
+        if env.now >= caller.gives_up || caller.has_left(env.now) {
             return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
         }
         // A primary that hands over would close the connection at once. It may also be waiting for a successor for
@@ -192,6 +200,9 @@ impl PrimaryPort {
         self.links.close(io, socket);
         let Some(Attempt { caller, input, .. }) = self.attempts.remove(&socket) else { return };
         self.primary_ip = ip;
+        if caller.has_left(env.now) {
+            return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
+        }
         net::prepare_tcp(&caller.fd, env.keepalive());
         self.relays.join(io, env, caller.fd, connection.into_bare(), input);
     }
