@@ -1,4 +1,4 @@
-//! Keeps the groups' users alike, and gives a group without slots the users and scripts of the cluster.
+//! Keeps the groups' users alike. A group gets the users of the source of its first slots, and the scripts of every source.
 //!
 //! A primary's heartbeats carry an [`Inventory`]. A primary that sees changes which it lacks fetches that group's users, and
 //! its driver merges them into the catalog (`group/catalog/user_list.rs`).
@@ -27,6 +27,8 @@ const PART_BYTES: usize = 64 << 10;
 const REPEAT_MS: u64 = 250;
 /// How long a fetch waits for a silent group, and the delay after a refused merge.
 const RETRY_MS: u64 = 1000;
+/// How long an import into a group with slots waits for the source's scripts. Clients can load a missing one again.
+const SCRIPTS_WAIT_MS: u64 = 1000;
 
 /// The users of the own group, as its primary may pass them on.
 #[derive(Clone, Default)]
@@ -60,6 +62,7 @@ pub(super) struct Sharing {
     requests: Vec<(String, Wanted, u64)>,
     /// The outcome of each document that this round has inherited.
     inherited: Vec<(Wanted, Result<(), String>)>,
+    scripts_deadline_ms: Option<u64>,
 }
 
 struct Fetch {
@@ -81,6 +84,7 @@ impl Sharing {
     /// Drops what belongs to the previous epoch or assignment.
     pub(super) fn renew(&mut self) {
         (self.fetch, self.included, self.inherited) = Default::default();
+        self.scripts_deadline_ms = None;
     }
 
     fn begin_fetch(&mut self, from: &Entry, wanted: Wanted, now_ms: u64) {
@@ -255,6 +259,12 @@ impl GroupCluster {
             None => return Some(Ok(())),
         }
         None
+    }
+
+    /// Copies the scripts of group `source`. Returns `Some` once that has succeeded, failed or taken too long.
+    pub(super) fn try_to_inherit_scripts(&mut self, source: GroupId) -> Option<()> {
+        let deadline_ms = *self.sharing.scripts_deadline_ms.get_or_insert(self.now_ms + SCRIPTS_WAIT_MS);
+        (self.now_ms >= deadline_ms || self.inherit(source, &[Wanted::Scripts]).is_some()).then_some(())
     }
 
     pub(super) fn refusal_of_users(&self) -> Option<String> {

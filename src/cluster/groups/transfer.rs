@@ -207,9 +207,9 @@ impl GroupCluster {
         }
         let wanted: &[Wanted] =
             if offer.keeps_keys { &[Wanted::Scripts] } else { &[Wanted::AllUsers, Wanted::Scripts] };
-        if own.slots.is_empty()
-            && let Err(reason) = self.inherit(peer, wanted)?
-        {
+        if !own.slots.is_empty() {
+            self.try_to_inherit_scripts(peer)?;
+        } else if let Err(reason) = self.inherit(peer, wanted)? {
             let reason = format!("Group '{}' cannot take the users or scripts: {reason}", self.settings.name);
             return Some(Assignment { failure: failure_text(&reason), ..own.clone() });
         }

@@ -52,6 +52,8 @@ pub(super) fn refusal_if_isolated(
         "subscribe" | "psubscribe" if client.identity.lib_name.starts_with("Glide") => {
             Some(Redirect::Moved(cluster_slot_of(request.args.get(1)), member))
         }
+        // Lettuce sends it to the channel's node, and reloads its slots only after a redirection.
+        "publish" => Some(Redirect::Moved(cluster_slot_of(request.args.get(1)), member)),
         _ => None,
     }
 }

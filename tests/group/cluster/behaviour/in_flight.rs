@@ -188,6 +188,7 @@ fn a_primary_that_reaches_no_node_sends_its_clients_away() {
     wait_until("it redirects", || cluster[0][old].conn().cmd("SET b 1").text().starts_with("MOVED"));
     assert!(after(&cluster[0][old], "SUBSCRIBE news").closed());
     assert_refused(&mut after(&cluster[0][old], "CLIENT SETINFO LIB-NAME GlideJS"), "SUBSCRIBE news", "MOVED");
+    assert_refused(&mut cluster[0][old].conn(), "PUBLISH news 1", "MOVED");
     assert_refused(&mut cluster[0][old].conn(), "CLUSTER SLOTS", "CLUSTERDOWN");
     assert!(cluster[0][old].conn().ok("CLUSTER INFO").text().contains("cluster_state:fail"));
 }
