@@ -90,3 +90,16 @@ fn a_group_without_the_directive_keeps_its_users_and_gets_the_scripts() {
     fail_over(&cluster[1]);
     shas.iter().for_each(|sha| assert_eq!(cluster.conn(1).ok(&format!("EVALSHA {sha} 1 a")).int(), 1));
 }
+
+#[test]
+fn a_group_with_slots_gets_the_scripts_with_further_slots() {
+    let cluster = start(&[]);
+    let sha = cluster.conn(0).argv(&["SCRIPT", "LOAD", "return 1"]).text();
+    let mut slots = cluster.share(0);
+    // On a busy machine, one transfer may stop waiting for the scripts.
+    wait_until("the script has arrived", || {
+        let slot = slots.next().unwrap();
+        cluster.move_slots(0, 1, slot..=slot);
+        !cluster.conn(1).cmd(&format!("EVALSHA {sha} 1 a")).is_error()
+    });
+}
