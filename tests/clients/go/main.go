@@ -68,8 +68,10 @@ func (c cell) run() {
 }
 
 // shared returns the client that the cells of one library and route share. A cache has a client of its own.
+// With the manual's settings, so do the subscriptions of rueidis.
 func shared[Client any](c cell, connect func(cell) (Client, error)) (Client, error) {
-	key := fmt.Sprint(c.client, c.route, c.work == "cache")
+	subscribesApart := hasTimeouts && c.client == "rueidis" && strings.HasSuffix(c.work, "subscribe")
+	key := fmt.Sprint(c.client, c.route, c.work == "cache", subscribesApart)
 	once, _ := clients.LoadOrStore(key, sync.OnceValues(func() (Client, error) { return connect(c) }))
 	client, err := once.(func() (Client, error))()
 	if err != nil {

@@ -38,8 +38,15 @@ final class JedisLibrary implements Library {
         var builder = switch (route) {
             case "sentinel" -> RedisSentinelClient.builder().masterName("cache").sentinels(new LinkedHashSet<>(nodes))
                     .sentinelClientConfig(transport().build());
-            case "cluster" -> RedisClusterClient.builder().nodes(new LinkedHashSet<>(nodes))
-                    .topologyRefreshPeriod(TIMEOUTS ? TIMEOUT : null);
+            case "cluster" -> {
+                var cluster = RedisClusterClient.builder().nodes(new LinkedHashSet<>(nodes));
+                if (TIMEOUTS) {
+                    cluster.topologyRefreshPeriod(TIMEOUT);
+                    // Jedis sleeps after every second failure. With one attempt left, it may use all remaining time.
+                    cluster.maxAttempts(10).maxTotalRetriesDuration(Duration.ofSeconds(4));
+                }
+                yield cluster;
+            }
             default -> RedisClient.builder().hostAndPort(nodes.get(0));
         };
         builder.clientConfig(config.build());

@@ -19,9 +19,11 @@ class Limit:
     finding: str = "recovered late|did not recover"
     # Whether --timeouts applies the remedy, and must therefore meet the goal.
     ends_with_timeouts: bool = True
+    # The shortest outage that this cause gives. A finding with a shorter one has another cause.
+    min_outage_seconds: float = 0.0
 
     def covers(self, cell: Cell, event: str, finding: str) -> bool:
-        if cell.has_timeouts and self.ends_with_timeouts:
+        if (cell.has_timeouts and self.ends_with_timeouts) or cell.outage < self.min_outage_seconds:
             return False
         return all(map(re.fullmatch, (self.cells, self.events, self.finding), (cell.name, event, finding)))
 
@@ -58,6 +60,13 @@ LIMITS = {
         source="As in jedis-cache. The primary's last invalidation cannot reach the relaying member.",
         remedy="Let the pool test idle connections every second.",
     ),
+    "jedis-backoff": Limit(
+        "jedis/cluster/(counter|lock|pop)",
+        "kill",
+        source="ClusterCommandExecutor.getBackoffSleepMillis allows the rest of 10 s before the last of five attempts.",
+        remedy="Set maxAttempts to 10 and maxTotalRetriesDuration to 4 s.",
+        finding="recovered late",
+    ),
     "redisson-waits": Limit(
         "redisson/(sentinel|cluster)/.*",
         "kill|cut-off|majority",
@@ -80,6 +89,15 @@ LIMITS = {
         source="After the close of redisson-closes, RedisExecutor waits 3 s for the reply and up to 2 s to retry.",
         remedy="Use the primary port, or lower timeout and retryDelay.",
         finding="recovered late",
+    ),
+    "redisson-repeated-lock": Limit(
+        "redisson/sentinel/lock",
+        "failover|sentinel-failover",
+        source="3 s after nodeDown drops a reply, the batch of CommandAsyncService.syncedEval takes the lock again.",
+        remedy="Use the primary port.",
+        finding="leaked lock",
+        ends_with_timeouts=False,
+        min_outage_seconds=3.0,
     ),
     "redisson-cached-map": Limit(
         "redisson/cluster/cached-map",
@@ -109,6 +127,13 @@ LIMITS = {
         remedy="Block for a short time, and repeat after an error.",
         finding="did not recover|.*Unable to acquire connection.*|popped element never arrived",
         ends_with_timeouts=False,
+    ),
+    "redisson-late-pop": Limit(
+        "redisson/cluster/pop",
+        "rolling-restart",
+        source="As in redisson-redirected-pop. RedisExecutor uses up its retries while it waits for a connection.",
+        remedy="Lower retryAttempts and retryDelay, and repeat after an error.",
+        finding="recovered late",
     ),
     "node-redis-refresh": Limit(
         "node-redis/cluster/.*",
