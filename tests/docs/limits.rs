@@ -601,7 +601,11 @@ fn groups() -> Table {
         )
         .row(
             "primary port: time that a new connection waits for a primary; if it has hung up",
-            format!("`group-timeout` plus {} s; {} s", ports::PRIMARY_WAIT_MARGIN.as_secs(), ports::HALF_CLOSED_WAIT.as_secs()),
+            format!(
+                "`group-timeout` plus {} s; {} s",
+                ports::PRIMARY_WAIT_MARGIN.as_secs(),
+                ports::HALF_CLOSED_WAIT.as_secs()
+            ),
             "It gets `NOQUORUM`, and is closed.",
         )
         .row(

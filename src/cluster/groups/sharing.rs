@@ -87,6 +87,13 @@ impl Sharing {
         self.scripts_deadline_ms = None;
     }
 
+    /// Lets the next offer bring its own source's scripts.
+    pub(super) fn forget_offer(&mut self) {
+        if self.scripts_deadline_ms.take().is_some() {
+            self.inherited.clear();
+        }
+    }
+
     fn begin_fetch(&mut self, from: &Entry, wanted: Wanted, now_ms: u64) {
         let (address, stage) = (from.summary.primary.clone(), Stage::Asking { ask_ms: 0, heard_ms: now_ms });
         self.fetch.get_or_insert(Fetch { address, wanted, version: (0, 0), content: Vec::new(), stage });

@@ -193,6 +193,7 @@ impl GroupCluster {
             ((offer.stage, offer.peer, offer.peer_serial) == wanted).then(|| (entry.summary.group(), offer.clone()))
         }) else {
             self.round.thaw();
+            self.sharing.forget_offer();
             return None;
         };
         let used =
