@@ -1,10 +1,13 @@
 //! The contents of a console sample: statistics and tables, already formatted so that the web page and the terminal
 //! show the same text and units.
 
-use std::fmt::Write;
+use unicode_segmentation::UnicodeSegmentation;
+use unicode_width::UnicodeWidthStr;
 
-/// The length at which keys, names and command lines are truncated.
+/// The length at which names and command lines are truncated.
 const MAX_TEXT_BYTES: usize = 120;
+/// The length at which keys and their prefixes are truncated. They may differ only after a long stem.
+const MAX_KEY_BYTES: usize = 256;
 
 #[derive(Clone, Default)]
 pub(crate) struct Frame {
@@ -147,23 +150,43 @@ pub(crate) fn share(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).clamp(0.0, 1.0) } else { 0.0 }
 }
 
-/// Escapes every byte that is not printable ASCII as `\xNN`. The result has no terminal escape sequences or
-/// bidirectional controls, and each character is one column wide.
+/// Escapes invalid UTF-8, control characters and invisible characters as `\xNN`. The result has no terminal escape
+/// sequences, line breaks or bidirectional controls.
 pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
     printable_up_to(text, MAX_TEXT_BYTES)
 }
 
-/// Escapes `text` like [`printable`], and truncates the result after `max_bytes`.
+pub(crate) fn printable_key(key: &[u8]) -> String {
+    printable_up_to(key, MAX_KEY_BYTES)
+}
+
+/// Escapes `text` like [`printable`], and truncates the result to the whole characters within `max_bytes`.
 pub(crate) fn printable_up_to(text: impl AsRef<[u8]>, max_bytes: usize) -> String {
     let mut shown = String::new();
-    for &byte in text.as_ref() {
-        match byte {
-            _ if shown.len() >= max_bytes => return shown + "…",
-            b' '..=b'~' => shown.push(byte.into()),
-            _ => write!(shown, "\\x{byte:02x}").expect("a String accepts all text"),
+    for chunk in text.as_ref().utf8_chunks() {
+        let characters = chunk.valid().graphemes(true).map(printable_character);
+        for piece in characters.chain(chunk.invalid().iter().copied().map(escape)) {
+            if shown.len() + piece.len() > max_bytes {
+                return shown + "…";
+            }
+            shown.push_str(&piece);
         }
     }
     shown
+}
+
+/// Accents and joiners are part of a `character`. A bidirectional control always stands alone, and has no width.
+fn printable_character(character: &str) -> String {
+    let is_control = |part: char| part.is_control() || matches!(part, '\u{2028}' | '\u{2029}');
+    if character.width() == 0 || character.contains(is_control) {
+        character.bytes().map(escape).collect()
+    } else {
+        character.to_owned()
+    }
+}
+
+fn escape(byte: u8) -> String {
+    format!("\\x{byte:02x}")
 }
 
 pub(crate) fn count(number: f64) -> String {
@@ -200,4 +223,35 @@ fn format_with_unit(mut number: f64, step: f64, units: &[&str]) -> String {
     let decimals = usize::from(unit > 0 && number < 100.0);
     // Summing an empty iterator of floats gives -0.0. `abs` prevents that from being printed as "-0".
     format!("{:.decimals$}{}", number.abs(), units[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readable_text_is_not_escaped() {
+        for text in ["café", "cafe\u{301}", "заказ 用户", "שלום", "हिन्दी", "می\u{200c}رود", "👩\u{200d}💻"]
+        {
+            assert_eq!(printable(text), text);
+        }
+    }
+
+    #[test]
+    fn invalid_bytes_and_controls_are_escaped() {
+        assert_eq!(printable(b"\xff\xc3\xa9\r\n\xe7\x94"), r"\xffé\x0d\x0a\xe7\x94");
+        let ranges = ['\0'..='\x1f', '\x7f'..='\u{9f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{206f}'];
+        for control in ranges.into_iter().flatten().chain(['\u{61c}', '\u{200e}', '\u{200f}', '\u{feff}']) {
+            let shown = printable(format!("a{control}\u{301}\u{600}{control}b"));
+            assert!(shown.starts_with(r"a\x") && !shown.contains(control), "{shown:?}");
+        }
+    }
+
+    #[test]
+    fn truncation_keeps_characters_whole() {
+        assert_eq!(printable_up_to("用户", 5), "用…");
+        assert_eq!(printable_up_to("cafe\u{301}", 4), "caf…");
+        assert_eq!(printable_up_to("a\x1b", 4), "a…");
+        assert_eq!(printable(format!("ab{}", "\u{301}".repeat(1000))), "a…");
+    }
 }

@@ -102,11 +102,11 @@ pub(super) mod tests {
 
     #[test]
     fn a_member_without_a_primary_is_alarming_and_its_problem_is_bounded() {
-        let status = GroupStatus { state: GroupState::NoQuorum, problem: "é".repeat(200), ..degraded() };
+        let status = GroupStatus { state: GroupState::NoQuorum, problem: "é".repeat(600), ..degraded() };
         let now = snapshot(&format!("role:slave\r\nmaster_host:?\r\nmaster_port:0\r\n{}", info_text(&status)));
         let headline = headline(&now).unwrap();
         assert!(headline.is_alarming && headline.text.contains("state no-quorum, quorum no"));
-        assert_eq!(headline.problem, r"\xc3\xa9".repeat(MAX_PROBLEM_BYTES / 8) + "…");
+        assert_eq!(headline.problem, "é".repeat(MAX_PROBLEM_BYTES / 2) + "…");
         assert!(members(&now).unwrap().rows.iter().all(|row| row.cells[3] == "–"));
         assert_eq!(replication(&now).rows[0].cells[0], "no primary");
     }

@@ -3,7 +3,7 @@
 //! These runs use the BACKGROUND option, so a run that an operator starts takes priority. While an operator's run or
 //! its result exists, the console's panel shows that run.
 
-use super::frame::{Panel, Row, age, percent, printable, share};
+use super::frame::{Panel, Row, age, percent, printable_key, share};
 use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
 use crate::slots::{ImplicitTags, cluster_slot_of};
 
@@ -76,7 +76,7 @@ fn panel(report: &Reply, now: &InfoSnapshot, origin: &str) -> Panel {
     let total = sampled.max(keys.iter().map(|(_, weight)| weight).sum());
     let row = |&(key, weight): &(&[u8], f64)| {
         let shard = now.shard_of(tags.slot_of(key).unwrap_or_else(|| cluster_slot_of(key)));
-        Row::new([printable(key), shard, percent(share(weight, total))]).with_bar(weight, max_weight)
+        Row::new([printable_key(key), shard, percent(share(weight, total))]).with_bar(weight, max_weight)
     };
     Panel { note: format!("{origin}, by {metric}"), rows: keys.iter().take(MAX_ROWS).map(row).collect() }
 }

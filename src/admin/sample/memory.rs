@@ -1,6 +1,6 @@
 //! The panels that come from MEMORY PREFIXES: the memory by prefix and by type, and the largest keys.
 
-use super::frame::{Panel, Row, bytes, count, percent, printable, share};
+use super::frame::{Panel, Row, bytes, count, percent, printable, printable_key, share};
 use super::node::format_or_dash;
 use super::{MAX_ROWS, Reply, bulk, entry, items, number};
 
@@ -57,7 +57,7 @@ fn figure(row: &Reply, name: &str) -> f64 {
 }
 
 fn name(row: &Reply) -> String {
-    printable(bulk(entry(row, "name")))
+    printable_key(bulk(entry(row, "name")))
 }
 
 fn size(row: &Reply) -> f64 {

@@ -3,6 +3,7 @@
 //! A separate thread queries the node, so key presses and window resizes take effect even while the node is
 //! unresponsive.
 
+mod columns;
 mod screen;
 
 use std::io::{self, IsTerminal, Read, Write};

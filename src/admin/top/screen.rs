@@ -1,5 +1,6 @@
-//! Lays out a frame (one sample of console data) as lines of text. Every character is one column wide.
+//! Lays out a frame (one sample of console data) as lines of text.
 
+use super::columns::{align_right, cut_end, cut_middle, width_of};
 use crate::admin::sample::frame::{
     Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share,
 };
@@ -57,8 +58,8 @@ impl Line {
     /// Truncates or pads the line to exactly `width` columns.
     fn fit_to_width(mut self, mut width: usize) -> Line {
         for (_, text) in &mut self.0 {
-            *text = truncate_with_ellipsis(text, width);
-            width -= text.chars().count();
+            *text = cut_end(text, width);
+            width = width.saturating_sub(width_of(text));
         }
         self.and(Style::Plain, " ".repeat(width))
     }
@@ -119,7 +120,7 @@ fn wrap(style: Style, text: &str, width: usize) -> Vec<Line> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < width => line.extend([" ", word]),
+            Some(line) if width_of(line) + width_of(word) < width => line.extend([" ", word]),
             Some(_) | None => lines.push(word.to_owned()),
         }
     }
@@ -181,9 +182,7 @@ fn side_by_side<T>(items: &[T], width: usize, draw: impl Fn(&T, usize) -> Vec<Li
 fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line> {
     let title = Line::of(Style::Bold, topic.title());
     if panel.rows.is_empty() {
-        let note: Vec<char> = panel.note.chars().collect();
-        let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
-        return [title].into_iter().chain(parts).collect();
+        return [title].into_iter().chain(wrap(Style::Faint, &panel.note, width)).collect();
     }
     let lists_nodes =
         matches!(topic, Topic::Groups | Topic::Transfers | Topic::Members | Topic::Shards | Topic::Replication);
@@ -196,7 +195,7 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
         depth @ 1.. if at == 0 => format!("{}└ {}", "  ".repeat(depth - 1), row.cells[0]),
         _ => row.cells[at].clone(),
     };
-    let widest = |at| rows.iter().chain([&head]).map(|row| cell(row, at).chars().count()).max().unwrap_or(0);
+    let widest = |at| rows.iter().chain([&head]).map(|row| width_of(&cell(row, at))).max().unwrap_or(0);
     let mut columns: Vec<(usize, usize)> = (1..head.cells.len()).map(|at| (at, widest(at) + 2)).collect();
     let left = |columns: &[(usize, usize)]| width.saturating_sub(columns.iter().map(|column| column.1).sum());
     let needed = widest(0).min(MIN_NAME_WIDTH);
@@ -209,7 +208,7 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     let finish = |start: Line, row: &Row, style| {
         columns
             .iter()
-            .fold(start.fit_to_width(room), |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
+            .fold(start.fit_to_width(room), |line, &(at, width)| line.and(style, align_right(&row.cells[at], width)))
     };
     let title = title.and(Style::Faint, format!("  {hidden}{}", panel.note));
     let mut lines = if layout.is_compact {
@@ -217,13 +216,14 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     } else {
         vec![title, finish(Line::of(Style::Faint, cell(&head, 0)), &head, Style::Faint)]
     };
+    let lists_keys = matches!(topic, Topic::Prefixes | Topic::HotKeys | Topic::LargestKeys);
+    let cut = if lists_keys { cut_middle } else { cut_end };
+    let name_width = room - bar_width - bar_width.min(1);
     lines.extend(rows.iter().map(|row| {
         let style = if row.is_alarming { Style::Alarm } else { Style::Plain };
         let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).round() as usize;
         let track = if row.bar.is_some() { "·" } else { " " };
-        let name = Line::of(style, cell(row, 0))
-            .fit_to_width(room - bar_width - bar_width.min(1))
-            .fit_to_width(room - bar_width);
+        let name = Line::of(style, cut(&cell(row, 0), name_width)).fit_to_width(room - bar_width);
         finish(
             name.and(Style::Accent, "━".repeat(filled))
                 .and(Style::Faint, track.repeat(bar_width.saturating_sub(filled))),
@@ -234,9 +234,31 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     lines
 }
 
-fn truncate_with_ellipsis(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return text.to_owned();
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines_for(names: [&str; 2], width: usize) -> Vec<String> {
+        let row = |name| Row::new([name, "1", "2", "3", "4", "5", "6"].map(String::from)).with_bar(1.0, 2.0);
+        let panel = Panel { note: String::new(), rows: names.map(row).into() };
+        let layout = Layout { nodes: 2, ranks: 2, is_compact: true };
+        table(Topic::Prefixes, &panel, width, layout).iter().map(Line::plain).collect()
     }
-    text.chars().take(width.saturating_sub(1)).chain(['…']).take(width).collect()
+
+    #[test]
+    fn wide_and_combining_characters_keep_the_columns_aligned() {
+        for width in 6..130 {
+            for line in lines_for([&"用".repeat(20), &"e\u{301}".repeat(30)], width) {
+                assert_eq!(line.replace('用', "xx").replace('\u{301}', "").chars().count(), width, "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn prefixes_with_a_long_stem_show_their_ends() {
+        let [products, users] = ["products:*", "users:*"].map(|family| "com.example.".repeat(9) + family);
+        let lines = lines_for([&products, &users], 80);
+        assert!(lines[1].starts_with("com.") && lines[1].contains("products:*"), "{lines:?}");
+        assert!(lines[2].contains("users:*"), "{lines:?}");
+    }
 }
