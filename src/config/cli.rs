@@ -5,17 +5,19 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{self, Path};
 
 use super::directives::Config;
 use super::error::{ConfigError, Origin};
-use super::parse::{Reader, Review};
+use super::parse::{Reader, Review, edit_distance};
 use crate::types::quote::{quote, split_quoted};
 
 /// The environment variable that holds the default of `protected-mode`. It is meant for container images.
 const PROTECTED_MODE_VARIABLE: &str = "BASALT_DEFAULT_PROTECTED_MODE";
+/// The largest edit distance at which a tool is suggested.
+const MAX_TYPOS: usize = 2;
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl Checker {
 #[derive(Debug)]
 pub enum CliError {
     Config(ConfigError),
-    /// Invalid use of a short option, `--help`, `--version` or `check-config`. Holds the message.
+    /// Invalid use of a short option, `--help`, `--version` or `check-config`, or an unknown tool. Holds the message.
     Usage(String),
 }
 
@@ -146,11 +148,37 @@ fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Resu
             [first, ..] if is_help(first) => Ok(Startup::Print(CHECK_CONFIG_USAGE.to_owned())),
             _ => Ok(Startup::CheckConfig(Box::new(reader.review(|reader| read(reader, rest, stdin))))),
         },
+        [first, ..] if role == Role::Node && is_meant_as_tool(first) => match first.as_slice() {
+            b"version" => Ok(Startup::Print(version_line() + "\n")),
+            word => Err(CliError::Usage(unknown_tool(&String::from_utf8_lossy(word)))),
+        },
         _ => {
             read(&mut reader, &args, stdin).map_err(|error| explain(error, &args))?;
             Ok(Startup::Serve(Box::new(reader.finish()?)))
         }
     }
+}
+
+/// Returns whether `arg` is a plain word that names no file. A path or a pattern is always taken for a file.
+fn is_meant_as_tool(arg: &[u8]) -> bool {
+    let is_word = arg.first().is_some_and(u8::is_ascii_alphabetic)
+        && arg.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
+    is_word
+        && match Path::new(OsStr::from_bytes(arg)).metadata() {
+            Ok(found) => found.is_dir(),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
+}
+
+/// Returns the error for a mistyped tool, with the most similar first argument of the [`EXAMPLES`].
+fn unknown_tool(word: &str) -> String {
+    let known = EXAMPLES.lines().filter_map(|line| line.strip_prefix("  basalt ")?.split(' ').next());
+    let distance = |name: &str| edit_distance(&word.to_ascii_lowercase(), name.trim_start_matches('-'));
+    let hint = match known.filter(|name| !name.is_empty()).map(|name| (distance(name), name)).min() {
+        Some((..=MAX_TYPOS, name)) => format!(" Did you mean 'basalt {name}'?"),
+        Some(_) | None => String::new(),
+    };
+    format!("'{word}' is neither a tool nor a configuration file.{hint}\n'basalt help' lists the tools.")
 }
 
 /// Replaces an error in the options with advice, if they include a short option of redis-cli.
@@ -217,6 +245,8 @@ Examples:
   basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
+  basalt help TOOL                              lists the options of that tool
+  basalt version                                prints the version
 ";
 
 fn help_or_version(args: &[Vec<u8>]) -> Result<Startup, CliError> {

@@ -452,7 +452,7 @@ fn most_similar_directive(name: &str) -> Option<&'static Directive> {
 }
 
 /// Levenshtein distance, in bytes.
-fn edit_distance(a: &str, b: &str) -> usize {
+pub(super) fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, left) in a.bytes().enumerate() {
         let mut diagonal = row[0];

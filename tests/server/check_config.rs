@@ -1,17 +1,21 @@
-//! `basalt check-config`.
+//! `basalt check-config`, and how a first argument is taken for a tool or a configuration file.
 
 use std::fs;
 use std::process::Command;
 
 use crate::common::server::{TempDir, basalt_binary};
 
-/// Runs the check in a folder with these files. Returns the exit code and the lines of the report, without the folder's
-/// path. Asserts that the check has written nothing.
 fn check(files: &[(&str, &str)], args: &[&str]) -> (i32, Vec<String>) {
+    run(files, &[&["check-config"], args].concat())
+}
+
+/// Runs Basalt in a folder with these files. Returns the exit code and the lines of the output, without the folder's
+/// path. Asserts that it has written nothing.
+fn run(files: &[(&str, &str)], args: &[&str]) -> (i32, Vec<String>) {
     let folder = TempDir::new();
     let path = folder.path().canonicalize().unwrap();
     files.iter().for_each(|(name, text)| fs::write(path.join(name), text).unwrap());
-    let output = Command::new(basalt_binary()).arg("check-config").args(args).current_dir(&path).output().unwrap();
+    let output = Command::new(basalt_binary()).args(args).current_dir(&path).output().unwrap();
     assert_eq!(fs::read_dir(&path).unwrap().count(), files.len(), "no file is created");
     files.iter().for_each(|(name, text)| assert_eq!(fs::read_to_string(path.join(name)).unwrap(), *text));
     let report = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -149,4 +153,24 @@ fn the_tier_is_checked_without_creating_its_file() {
     // This warning depends on the machine's file system.
     report.retain(|line| !line.contains("'tier-dir' is on"));
     assert_lines_begin(&report, &["warning: command line:1: The tier stays empty", "The configuration is valid"]);
+}
+
+#[test]
+fn a_word_is_taken_for_a_tool_unless_it_names_a_file() {
+    assert_eq!(run(&[], &["version"]), run(&[], &["--version"]));
+    assert_eq!(run(&[], &["help"]), run(&[], &["--help"]));
+    for (word, expected) in [
+        ("bakup", "Did you mean 'basalt backup'?"),
+        ("check_rdb", "Did you mean 'basalt check-rdb'?"),
+        ("healthcheck", "Did you mean 'basalt --healthcheck'?"),
+        ("frobnicate", "'frobnicate' is neither a tool nor a configuration file."),
+        ("backup.conf", "can't open config file 'backup.conf': No such file or directory"),
+    ] {
+        let (code, lines) = run(&[], &[word, "-p", "1"]);
+        assert!(code == 1 && lines[0].ends_with(expected), "{lines:?}");
+    }
+    for name in ["version", "help", "bakup"] {
+        let (_, lines) = run(&[(name, "port none")], &[name]);
+        assert!(lines.iter().any(|line| line == ">>> 'port none'"), "{lines:?}");
+    }
 }
