@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::directives::Config;
 use super::fields::{AppendFsync, Balance, Permission, RdbDialect, TlsAuthClients};
 use crate::base::cgroup;
-use crate::base::margin::Margin;
+use crate::base::margin::{Margin, SPARE_BYTES_PER_SHARD};
 use crate::resp::parser::MAX_BULK_BYTES;
 
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
@@ -65,6 +65,19 @@ impl Config {
     /// Returns the number of shards that the container's memory limit allows.
     pub(crate) fn max_shards(&self) -> usize {
         cgroup::memory_limit().map_or(usize::MAX, |_| Margin::now().max_shards(self.maxmemory as usize))
+    }
+
+    /// Fails with the reason if the container's memory limit has no room for `wanted` shards.
+    pub(crate) fn check_room_for_shards(&self, wanted: usize) -> Result<(), String> {
+        let fitting = self.max_shards();
+        if wanted <= fitting {
+            return Ok(());
+        }
+        Err(format!(
+            "The memory limit of the {} has room for {fitting} shards, not {wanted}. Each needs {} MiB above maxmemory.",
+            cgroup::limit_source(),
+            SPARE_BYTES_PER_SHARD >> 20
+        ))
     }
 
     /// Returns the allowed range for the number of active shards, given that the process has `started` shards.

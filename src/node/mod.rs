@@ -21,7 +21,7 @@ use crate::acl::file::DeclaredUsers;
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
-use crate::base::{cgroup, margin, memory};
+use crate::base::{cgroup, memory};
 use crate::commands::Flags;
 use crate::commands::identity::REPORTED_VERSION;
 use crate::commands::lookup::Commands;
@@ -478,15 +478,10 @@ fn shard_count(config: &Config) -> usize {
         0 => default_shard_count(config),
         shards => shards,
     };
-    let fitting = wanted.min(config.max_shards());
-    if fitting < wanted {
-        warn!(
-            "The memory limit of the {} has room for {fitting} shards, not {wanted}. Each needs {} MiB above maxmemory.",
-            cgroup::limit_source(),
-            margin::SPARE_BYTES_PER_SHARD >> 20
-        );
+    if let Err(reason) = config.check_room_for_shards(wanted) {
+        warn!("{reason}");
     }
-    fitting
+    wanted.min(config.max_shards())
 }
 
 /// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the

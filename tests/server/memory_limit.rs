@@ -198,6 +198,22 @@ fn the_memory_limit_bounds_the_shards() {
 }
 
 #[test]
+fn config_set_refuses_shards_until_the_memory_limit_has_room() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let server = container.start(&["--shards", "6", "--shards-active", "6", "--maxmemory", "75%"]);
+    let mut conn = server.conn();
+    for (name, count) in [("shards", 7), ("shards", 6), ("shards-active", 5)] {
+        let refused = conn.cmd(&format!("CONFIG SET {name} {count}")).text();
+        assert!(refused.contains(&format!("'{name}') - The memory limit")), "{refused}");
+        assert!(refused.contains(&format!("has room for 4 shards, not {count}")), "{refused}");
+        assert_eq!(config(&mut conn, name), "6");
+    }
+    conn.ok("CONFIG SET maxmemory 50%");
+    conn.ok("CONFIG SET shards 6");
+    wait_until("all shards serve", || info_number(&mut conn, "active_shards") == 6);
+}
+
+#[test]
 fn a_block_evicts_between_copies_that_would_fill_the_container() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let server = container.start(&["--shards", "2", "--maxmemory", "75%", "--maxmemory-policy", "volatile-lru"]);

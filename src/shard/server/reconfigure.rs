@@ -48,8 +48,16 @@ pub(crate) async fn set(
         let current = core.with(|shard, _| shard.env.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
+        let is_named = |wanted: &[u8]| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        for (name, count) in [("shards", new.shards), ("shards-active", new.shards_active)] {
+            if is_named(name.as_bytes()) {
+                new.check_room_for_shards(count as usize).map_err(|reason| config_set_error_text(name, &reason))?;
+            }
+        }
+        let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
+        // An unchanged `shards` adds those for which the memory limit had no room at the start.
+        let sets_shards = is_changed("shards") || (is_named(b"shards") && new.shards as usize > shards);
         if is_changed("maxclients") || new.listeners_per_shard() > current.listeners_per_shard() {
-            let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
             let reserved = file_limit::reserved_descriptors(shards, new.listeners_per_shard());
             match file_limit::check_limit(new.maxclients, new.descriptors_per_client(), reserved) {
                 Ok(()) => {}
@@ -66,11 +74,11 @@ pub(crate) async fn set(
                 config_set_error_text(directive.name, "Unable to update TLS configuration. Check server logs.")
             })?;
         }
-        // These two apply even if unchanged: the directory may have been replaced, and the file may have failed to start.
-        let is_named = |wanted: &[u8]| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        // `dir` and `appendonly` apply even if unchanged: the directory may have been replaced, and the file may have
+        // failed to start.
         // So does `requirepass` in a group whose default user may have got another password from an earlier primary.
         let shares_password = new.replicates_users() && is_named(b"requirepass");
-        if !is_named(b"dir") && !is_named(b"appendonly") && !shares_password && new == *current {
+        if !is_named(b"dir") && !is_named(b"appendonly") && !shares_password && !sets_shards && new == *current {
             return Ok(None);
         }
         let listeners = match () {
@@ -93,7 +101,7 @@ pub(crate) async fn set(
             })?;
         }
         // Start new shards after the other checks, because their memory may cause evictions.
-        let newcomers = match is_changed("shards") {
+        let newcomers = match sets_shards {
             true => add_shards::start(&core, &new).await.map_err(|reason| config_set_error_text("shards", &reason))?,
             false => None,
         };
@@ -107,7 +115,7 @@ pub(crate) async fn set(
         if newcomers.is_some() {
             balancing::start(&core);
         }
-        if is_changed("shards") {
+        if sets_shards {
             core.with(|shard, _| shard.coordinator.set_pending_shards(newcomers));
         }
         if is_changed("loglevel") {
