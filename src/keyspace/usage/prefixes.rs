@@ -139,7 +139,11 @@ impl Tree {
     fn of(counted: impl Iterator<Item = Node>) -> Tree {
         let mut nodes: Vec<Node> = counted.chain([Node::default()]).collect();
         nodes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        let mut inner: Vec<_> = nodes.windows(2).map(|pair| enclosing_prefix(&pair[0].0, &pair[1].0)).collect();
+        let missing_prefix = |at: usize| {
+            let (previous, name) = (&*nodes[at - 1].0, &*nodes[at].0);
+            Some(enclosing_prefix(previous, name)).filter(|prefix| *prefix != previous && *prefix != name)
+        };
+        let mut inner: Vec<_> = (1..nodes.len()).filter_map(missing_prefix).collect();
         inner.dedup();
         let inner: Vec<Node> = inner.into_iter().map(|name| (name.into(), Counts::default())).collect();
         nodes.extend(inner);
