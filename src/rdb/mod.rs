@@ -14,9 +14,11 @@
 //! - [`frame`] is the format between two Basalt nodes: compressed batches that the receiving shards decode.
 //! - [`pieces`] carries a large record to its shard, and decodes it there, in bounded steps.
 //! - [`dump`] and [`restore`] handle the payloads of DUMP and RESTORE.
+//! - [`Recipient`] converts a value for the RESTORE of Redis or Valkey.
 //!
 //! Knows nothing of connections, files or commands.
 
+mod convert;
 pub mod crc;
 mod dialect;
 mod dump;
@@ -43,6 +45,7 @@ mod version;
 mod writer;
 mod zset;
 
+pub(crate) use convert::{Recipient, feature_name};
 pub use dialect::Dialect;
 pub(crate) use dump::{Portable, dump_exactly, dump_in, serialized_len};
 pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};

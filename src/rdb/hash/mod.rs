@@ -39,7 +39,7 @@ const TYPE_LISTPACK: u8 = 16;
 pub(super) const TYPE_EXPIRING_VALKEY: u8 = 22;
 const TYPE_EXPIRING_LISTPACK_PRERELEASE: u8 = 23;
 const TYPE_EXPIRING: u8 = 24;
-const TYPE_EXPIRING_LISTPACK: u8 = 25;
+pub(super) const TYPE_EXPIRING_LISTPACK: u8 = 25;
 
 const EARLIEST_EXPIRY_BYTES: usize = 8;
 
