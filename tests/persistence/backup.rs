@@ -127,14 +127,95 @@ fn both_tools_finish_after_an_interruption() {
     run(&backup);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
 
-    target.conn().ok("ACL SETUSER default -acl|setuser");
+    // The trial does not notice that another library has a function of the same name.
+    let mut conn = target.conn();
+    assert_eq!(conn.argv(&["FUNCTION", "LOAD", &LIBRARY.replace("=lib", "=other")]).text(), "other");
     assert_fails(&restore, "The restore is unfinished");
+    conn.ok("HSET hash a 1");
     assert_fails(&format!("{restore} --slots 0-99"), "already has");
-    target.conn().ok("DEL hash");
-    assert_fails(&restore, "NOPERM");
-    assert_eq!(target.conn().ok("EXISTS hash").int(), 1);
-    run(&format!("{restore} --merge"));
+    conn.ok("FUNCTION DELETE other");
+    assert_says(&run(&restore), "Continuing");
     assert_same_data(&source, &target);
+}
+
+/// Checks that a dry run and a restore both name `cause`, and leave the target empty.
+#[track_caller]
+pub(crate) fn assert_refused(restore: &str, target: &mut Conn, cause: &str) {
+    let users = target.ok("ACL LIST");
+    assert_fails(&format!("{restore} --dry-run"), cause);
+    assert_fails(restore, cause);
+    assert!(!target.ok("INFO keyspace").text().contains("keys="));
+    assert!(target.ok("FUNCTION LIST").items().is_empty());
+    assert_eq!(target.ok("ACL LIST"), users);
+}
+
+#[test]
+fn a_missing_permission_is_found_before_the_first_write() {
+    let (folder, target) = (backup_of(&node()), node());
+    let restore = format!("{} --user tool", line("restore", &folder, &target));
+    for rule in ["-restore", "-function|load", "-function|delete", "-acl|setuser", "-select", "resetkeys ~[^z]*"] {
+        target.conn().ok(&format!("ACL SETUSER tool reset on nopass ~* +@all {rule}"));
+        assert_refused(&restore, &mut target.conn(), "NOPERM");
+    }
+}
+
+#[test]
+fn a_missing_feature_is_found_before_the_first_write() {
+    let target = Server::redis(&AT_ONCE);
+    let library = LIBRARY.replace("redis.", "server.");
+    for (command, cause) in [
+        (vec!["HSETEX", "h", "EX", "9999", "FIELDS", "1", "a", "b"], "key 'h' (a hash with expiring fields)"),
+        (vec!["ACL", "SETUSER", "app", "+hexpire"], "user 'app'"),
+        (vec!["FUNCTION", "LOAD", library.as_str()], "library 'lib'"),
+    ] {
+        let (source, folder) = (node(), TempDir::new());
+        source.conn().ok("SET plain 1");
+        assert!(!source.conn().argv(&command).is_error());
+        run(&line("backup", &folder, &source));
+        assert_refused(&line("restore", &folder, &target), &mut target.conn(), cause);
+    }
+}
+
+#[test]
+fn newer_encodings_are_converted_for_redis_7() {
+    let (source, target) = (node(), Server::redis(&AT_ONCE));
+    source.conn().ok("CONFIG SET rdb-dialect valkey");
+    run(&line("restore", &backup_of(&source), &target));
+    assert_same_data(&source, &target);
+}
+
+#[test]
+fn a_target_without_room_is_refused_unless_it_evicts() {
+    let (source, target, folder) = (node(), node(), TempDir::new());
+    let (restore, mut conn) = (line("restore", &folder, &target), target.conn());
+    source.conn().ok("DEBUG POPULATE 10000 key 3000");
+    run(&line("backup", &folder, &source));
+    conn.ok("CONFIG SET maxmemory 20mb maxmemory-policy allkeys-lru");
+    assert_says(&run(&format!("{restore} --dry-run")), "may not fit");
+    for policy in ["volatile-lru", "noeviction"] {
+        conn.ok(&format!("CONFIG SET maxmemory-policy {policy}"));
+        assert_refused(&restore, &mut conn, "Raise maxmemory");
+    }
+    assert_fails(&format!("{restore} --ignore-memory"), "The restore is unfinished");
+    // This is enough only because the keys that have arrived do not count twice.
+    conn.ok("CONFIG SET maxmemory 45mb");
+    run(&restore);
+    assert_eq!(conn.ok("DEBUG DIGEST"), source.conn().ok("DEBUG DIGEST"));
+}
+
+#[test]
+fn a_missing_command_ends_the_backup_at_once() {
+    for command in ["SYNC", "REPLCONF", "ACL"] {
+        let source = Server::basalt(&["--rename-command", command, "hidden"]);
+        assert_fails(&line("backup", &TempDir::new(), &source), "unknown command");
+    }
+}
+
+#[test]
+fn a_snapshot_that_always_fails_is_not_requested_for_ever() {
+    let source = Server::redis(&["--repl-diskless-sync", "no"]);
+    fs::create_dir(source.dir().join("dump.rdb")).unwrap();
+    assert_fails(&line("backup", &TempDir::new(), &source), "has failed 5 times");
 }
 
 #[test]

@@ -14,6 +14,9 @@ use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
 const MARK_PREFIX: &str = "basalt_restore_";
+/// Neither a variable of Lua nor a rule of ACL. It ends a library or a user on trial, so the node checks all the rest
+/// and then discards it.
+const TRIAL_END: &str = "basalt_trial_end";
 
 /// Turns an error reply into an error, which is final unless a failover or a move of slots may be its cause.
 pub(super) fn stored(reply: Reply) -> io::Result<()> {
@@ -28,8 +31,30 @@ pub(super) fn stored(reply: Reply) -> io::Result<()> {
 /// Loads a library. Returns false if the node already has one of that name.
 fn add_library(client: &mut Client, code: &[u8]) -> io::Result<bool> {
     match client.request(&[b"FUNCTION", &b"LOAD"[..], code])? {
-        Reply::Error(text) if text.starts_with("ERR Library") && text.ends_with("already exists") => Ok(false),
+        Reply::Error(text) if is_duplicate(&text) => Ok(false),
         reply => stored(reply).map(|()| true),
+    }
+}
+
+fn is_duplicate(error: &str) -> bool {
+    error.starts_with("ERR Library") && error.ends_with("already exists")
+}
+
+/// Checks that the node would load a library. Of a language other than Lua, only the engine is checked.
+fn try_library(client: &mut Client, code: &[u8]) -> io::Result<()> {
+    let (shebang, body) = code.split_at(code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len()));
+    let is_lua = shebang.to_ascii_lowercase().starts_with(b"#!lua");
+    let mut trial = [shebang, b"\n"].concat();
+    if is_lua {
+        // The body becomes a function, because it may return early. Its lines keep their numbers.
+        trial.extend_from_slice(b"local function library(...) ");
+        trial.extend_from_slice(body.get(1..).unwrap_or_default());
+        write!(trial, "\nend library() return {TRIAL_END}")?;
+    }
+    match client.request(&[&b"FUNCTION"[..], b"LOAD", trial.as_slice()])? {
+        Reply::Error(text) if text.contains(TRIAL_END) || is_duplicate(&text) => Ok(()),
+        Reply::Error(text) if !is_lua && !text.starts_with("ERR Engine") => Ok(()),
+        reply => stored(reply),
     }
 }
 
@@ -54,6 +79,12 @@ impl Libraries {
             writeln!(io::stderr(), "Warning: the files differ in library '{name}'. The first file counts")?;
         }
         Ok(())
+    }
+
+    pub(super) fn try_on(&self, client: &mut Client) -> io::Result<()> {
+        self.0.iter().try_for_each(|(name, code)| {
+            try_library(client, code).map_err(|error| at(format!("library '{}'", name.escape_ascii()), error))
+        })
     }
 
     pub(super) fn add_to(&self, client: &mut Client) -> io::Result<()> {
@@ -82,10 +113,23 @@ impl Mark {
         }
     }
 
-    pub(super) fn set(&self, client: &mut Client) -> io::Result<()> {
+    fn code(&self) -> String {
         let function = format!("function_name = '{}', callback = function() end, flags = {{'no-writes'}}", self.0);
-        add_library(client, format!("#!lua name={}\nredis.register_function{{{function}}}", self.0).as_bytes())
-            .map(drop)
+        format!("#!lua name={}\nredis.register_function{{{function}}}", self.0)
+    }
+
+    /// Checks that the mark could be set and removed.
+    pub(super) fn try_on(&self, client: &mut Client) -> io::Result<()> {
+        try_library(client, self.code().as_bytes())?;
+        // No library can have this name.
+        match client.request(&["FUNCTION", "DELETE", "-"])? {
+            Reply::Error(text) if text.starts_with("ERR Library not found") => Ok(()),
+            reply => stored(reply),
+        }
+    }
+
+    pub(super) fn set(&self, client: &mut Client) -> io::Result<()> {
+        add_library(client, self.code().as_bytes()).map(drop)
     }
 
     pub(super) fn remove(&self, client: &mut Client) -> io::Result<()> {
@@ -93,12 +137,35 @@ impl Mark {
     }
 }
 
+/// Returns the users that all sources had, and the others.
+fn users_of(manifest: &Manifest) -> (Vec<&String>, Vec<&String>) {
+    let lines: BTreeSet<&String> = manifest.parts.iter().flat_map(|part| &part.users).collect();
+    lines.into_iter().partition(|line| manifest.parts.iter().all(|part| part.users.contains(line)))
+}
+
+/// Removes `alldbs` from a user's rules. It is the default in Valkey 9.1, and Redis rejects it.
+fn portable(line: &str) -> String {
+    let words = line.split(' ').enumerate().filter(|(index, word)| *index < 2 || *word != "alldbs");
+    words.map(|(_, word)| word).collect::<Vec<_>>().join(" ").replace(" (alldbs ", " (")
+}
+
+/// Checks that the node would accept the users that it lacks.
+pub(super) fn try_users(manifest: &Manifest, client: &mut Client) -> io::Result<()> {
+    let existing = users::list(client)?;
+    let (common, _) = users_of(manifest);
+    for line in common.into_iter().filter(|line| !users::has_user(&existing, name_in(line))) {
+        match users::set(client, &format!("{} {TRIAL_END}", portable(line)))? {
+            Reply::Error(text) if text.contains(TRIAL_END) => {}
+            reply => stored(reply).map_err(|it| at(format!("user '{}' (--merge skips users)", name_in(line)), it))?,
+        }
+    }
+    Ok(())
+}
+
 /// Creates the backup's users on all nodes that lack them. A user that some source lacked may have been deleted on
 /// purpose, and an existing user may be the one with which the nodes log in to each other.
 pub(super) fn restore_users(manifest: &Manifest, deployment: &mut Deployment) -> io::Result<()> {
-    let lines: BTreeSet<&String> = manifest.parts.iter().flat_map(|part| &part.users).collect();
-    let (common, disputed): (Vec<_>, Vec<_>) =
-        lines.into_iter().partition(|line| manifest.parts.iter().all(|part| part.users.contains(line)));
+    let (common, disputed) = users_of(manifest);
     let mut warnings: BTreeSet<String> = disputed
         .iter()
         .map(|line| format!("user '{}' differs between the backup's sources, and is left out", name_in(line)))
@@ -116,13 +183,13 @@ pub(super) fn restore_users(manifest: &Manifest, deployment: &mut Deployment) ->
 }
 
 fn add_users(client: &mut Client, lines: &[&String], warnings: &mut BTreeSet<String>) -> io::Result<()> {
-    let existing = users::list(client)?;
-    for line in lines.iter().filter(|line| !existing.contains(line)) {
-        let name = name_in(line);
+    let existing: Vec<String> = users::list(client)?.iter().map(|line| portable(line)).collect();
+    for line in lines.iter().map(|line| portable(line)).filter(|line| !existing.contains(line)) {
+        let name = name_in(&line);
         if users::has_user(&existing, name) {
             warnings.insert(format!("user '{name}' exists with other rules than in the manifest, and keeps them"));
         } else {
-            stored(users::set(client, line)?)?;
+            stored(users::set(client, &line)?)?;
         }
     }
     Ok(())

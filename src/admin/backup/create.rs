@@ -13,6 +13,7 @@ use clap::ArgMatches;
 use super::download::{Download, Received, create_private, failure_of};
 use super::manifest::{MANIFEST, Manifest, Part};
 use super::primaries::{Deployment, unserved};
+use super::retries::Backoff;
 use crate::admin::client::{is_final, refusal};
 use crate::admin::progress::Progress;
 use crate::base::clock::unix_ms;
@@ -23,7 +24,7 @@ const DRAFT_MANIFEST: &str = "manifest.json.part";
 const FILE_PREFIX: &str = "part-";
 /// Each download has a thread and a few megabytes of buffers.
 const MAX_DOWNLOADS: usize = 8;
-/// How many rounds in a row may receive data and still save nothing.
+/// How many rounds in a row may begin a snapshot and still save nothing.
 const MAX_WASTED_ROUNDS: u32 = 5;
 
 pub(in crate::admin) fn create(matches: &ArgMatches) -> io::Result<()> {
@@ -31,8 +32,16 @@ pub(in crate::admin) fn create(matches: &ArgMatches) -> io::Result<()> {
     let mut draft = claim(&folder).map_err(failure_of(&folder))?;
     let manifest = Manifest { began_unix_ms: unix_ms(), parts: Vec::new() };
     let (wait, round) = (deployment.wait, Round::default());
-    let mut backup =
-        Backup { folder, deployment, manifest, round, files: 0, wasted_rounds: 0, lineages: HashMap::new() };
+    let mut backup = Backup {
+        folder,
+        deployment,
+        manifest,
+        round,
+        files: 0,
+        wasted_rounds: 0,
+        backoff: Backoff::default(),
+        lineages: HashMap::new(),
+    };
     Progress::watch(wait, |progress| backup.step(progress))?;
     let Backup { folder, manifest, .. } = backup;
     let mut complete = || {
@@ -73,6 +82,7 @@ struct Backup {
     /// The number of file names that have been used.
     files: usize,
     wasted_rounds: u32,
+    backoff: Backoff,
     /// The first lineage of each source.
     lineages: HashMap<String, String>,
 }
@@ -81,6 +91,8 @@ struct Backup {
 #[derive(Default)]
 struct Round {
     downloads: Vec<JoinHandle<io::Result<Part>>>,
+    /// The results of the downloads that have ended.
+    results: Vec<io::Result<Part>>,
     received: Arc<Received>,
     /// The number of keys on all primaries.
     total_keys: u64,
@@ -91,11 +103,18 @@ struct Round {
 impl Backup {
     /// Succeeds once all slots are saved. Until then the error says what the backup waits for.
     fn step(&mut self, progress: &mut Progress) -> io::Result<()> {
-        if self.round.downloads.iter().all(JoinHandle::is_finished) {
+        for download in self.round.downloads.extract_if(.., |download| download.is_finished()) {
+            match download.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+                Err(error) if is_final(&error) => return Err(error),
+                result => self.round.results.push(result),
+            }
+        }
+        if self.round.downloads.is_empty() {
             self.end_round(progress)?;
             if self.manifest.missing_slots().is_empty() {
                 return Ok(());
             }
+            self.backoff.before_attempt();
             self.begin_round()?;
         }
         let Round { received, total_keys, failure, .. } = &self.round;
@@ -133,19 +152,21 @@ impl Backup {
     }
 
     fn end_round(&mut self, progress: &mut Progress) -> io::Result<()> {
-        let Round { downloads, received, .. } = std::mem::take(&mut self.round);
-        self.wasted_rounds += u32::from(received.bytes.load(Relaxed) > 0);
-        for download in downloads {
-            match download.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+        let Round { results, received, .. } = std::mem::take(&mut self.round);
+        let is_broken_off =
+            results.iter().any(|it| matches!(it, Err(error) if error.kind() == io::ErrorKind::UnexpectedEof));
+        self.wasted_rounds += u32::from(is_broken_off || received.bytes.load(Relaxed) > 0);
+        for result in results {
+            match result {
                 Ok(part) => {
                     let Part { keys, slots, source, file, .. } = &part;
                     progress
                         .report(&format!("Saved {keys} keys in {} slots from '{source}' as {file}", slots.len()))?;
                     self.manifest.parts.push(part);
                     self.wasted_rounds = 0;
+                    self.backoff = Backoff::default();
                     progress.advance(self.files as u64);
                 }
-                Err(error) if is_final(&error) => return Err(error),
                 Err(error) => self.round.failure = Some(error.to_string()),
             }
         }

@@ -15,9 +15,12 @@ use std::time::Duration;
 use super::catalog;
 use super::manifest::Part;
 use super::primaries::{Node, unserved};
+use super::retries::classify;
 use super::scan::{self, CHUNK_BYTES, Entry, Scanner};
 use crate::admin::client::{Client, accepted, at, refusal};
 use crate::admin::users;
+use crate::commands::identity::REPLICA_VERSION;
+use crate::rdb::Dialect;
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
@@ -51,7 +54,7 @@ pub(super) fn failure_of(path: &Path) -> impl Fn(io::Error) -> io::Error {
 impl Download {
     pub(super) fn run(&self, folder: &Path, received: &Received) -> io::Result<Part> {
         let users = self.node.with(users::list)?;
-        let (snapshot, slots) = self.await_snapshot().map_err(|error| at(&self.node.name, error))?;
+        let (snapshot, slots) = self.await_snapshot().map_err(|error| at(&self.node.name, classify(error)))?;
         let (file, source) = (self.file.clone(), self.node.name.clone());
         let mut part = Part { file, source, slots, keys: 0, sha256: String::new(), users };
         let (path, draft) = (folder.join(&self.file), folder.join(format!("{}.part", self.file)));
@@ -62,7 +65,13 @@ impl Download {
     }
 
     fn await_snapshot(&self) -> io::Result<(Snapshot, Ranges)> {
-        let (options, link) = (&self.node.options, self.node.connect()?);
+        let options = &self.node.options;
+        let mut link = self.node.connect()?;
+        // Valkey 9 needs the version to send expiring fields, and Valkey 7 rejects it. Basalt would answer in Valkey's
+        // dialect, which omits some state of streams.
+        if self.node.foreign.is_some_and(|server| server.dialect == Dialect::Valkey) {
+            link.request(&["REPLCONF", "version", REPLICA_VERSION])?;
+        }
         let mut client = options.connect()?;
         let mut last = Node::ask(options, &mut client)?;
         let ((sender, receiver), mut slots) = (mpsc::channel(), self.wanted.clone());
@@ -163,5 +172,5 @@ impl Snapshot {
 }
 
 fn broken_off() -> io::Error {
-    io::Error::new(ErrorKind::UnexpectedEof, "the node has ended its snapshot early")
+    io::Error::new(ErrorKind::UnexpectedEof, "the node has ended its snapshot early. Its log may say why")
 }

@@ -2,15 +2,19 @@
 //!
 //! Invariants
 //! - A folder is a backup once it has a manifest. Its files then have each slot exactly once.
-//! - A restore reads the whole backup and checks all primaries before it changes anything. It overwrites nothing.
-//! - Neither tool holds a large value in memory.
+//! - Before a restore changes anything, it reads the whole backup and sends it to the primaries as a trial, in commands
+//!   that they check but that store nothing. It overwrites nothing.
+//! - Neither tool holds a large value in memory, except to convert it for Redis or Valkey.
 
+mod capacity;
 mod catalog;
 mod create;
 mod download;
 mod manifest;
+mod patient;
 mod primaries;
 mod restore;
+mod retries;
 mod scan;
 mod upload;
 
@@ -44,6 +48,7 @@ pub(super) fn restore_command() -> Command {
             .value_parser(restore::parse_slots)
             .help("Restore only these slots, such as those of a lost group"),
         flag("merge", "Accept a target with keys. They keep their values, but deleted keys return"),
+        flag("ignore-memory", "Accept a target whose maxmemory seems too low"),
         flag("dry-run", "Check the backup and the target, and stop"),
     ])
 }

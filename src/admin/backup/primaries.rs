@@ -3,16 +3,17 @@
 use std::io;
 use std::time::Duration;
 
+use super::patient::Patient;
+use super::retries::classify;
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
 use crate::admin::cluster_nodes;
 use crate::admin::group_cluster::View;
 use crate::group::EpochId;
+use crate::rdb::{Dialect, Recipient};
 use crate::slots::Ranges;
 
 /// The fewest steps of a group's serial number in which a slot can leave the group and return.
 const ROUND_TRIP_STEPS: u64 = 5;
-/// How long a node may be silent while it sends or stores data, unless `--timeout` is longer.
-const DATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What one node reports about itself.
 #[derive(Clone)]
@@ -27,13 +28,18 @@ pub(super) struct Node {
     /// The slots whose latest values it has. A node outside groups and clusters has all, even as a replica.
     pub slots: Ranges,
     pub is_replica: bool,
+    /// The kind of server, unless it is Basalt.
+    pub foreign: Option<Recipient>,
     pub keys: u64,
     pub evicted_keys: u64,
     /// Grows by at least [`ROUND_TRIP_STEPS`] if a slot leaves and returns.
     steps: u64,
     /// The addresses of the other primaries, and of all other nodes.
     primaries: Vec<String>,
-    peers: Vec<String>,
+    pub peers: Vec<String>,
+    /// How peers identify this node and the other primaries: by address in groups, and otherwise by cluster ID.
+    id: String,
+    primary_ids: Vec<String>,
 }
 
 impl Node {
@@ -57,11 +63,14 @@ impl Node {
             .into(),
             slots: Ranges::all(),
             is_replica: info.get("role") != Some("master"),
+            foreign: foreign_server(&info),
             keys: info.sum_over_databases("keys"),
             evicted_keys: info.number("evicted_keys"),
             steps: 0,
             primaries: Vec::new(),
             peers: Vec::new(),
+            id: String::new(),
+            primary_ids: Vec::new(),
         };
         if group.is_some() {
             node.read_group(&info)?;
@@ -98,6 +107,8 @@ impl Node {
             self.slots = Ranges::default();
             self.primaries.push(primary.into());
         }
+        self.id = address.into();
+        self.primary_ids = self.primaries.clone();
         Ok(())
     }
 
@@ -107,6 +118,8 @@ impl Node {
         self.slots = myself.owned.without(&myself.moving);
         self.steps = myself.epoch.saturating_mul(ROUND_TRIP_STEPS);
         self.primaries = others.iter().filter(|it| it.owns_slots()).map(|it| it.address.with_brackets()).collect();
+        self.id = myself.id;
+        self.primary_ids = others.iter().filter(|it| it.owns_slots()).map(|it| it.id.clone()).collect();
         self.peers = others.iter().map(|it| it.address.with_brackets()).collect();
         Ok(())
     }
@@ -119,21 +132,35 @@ impl Node {
         }
     }
 
+    /// Whether the node at the address `peer` answers, and no longer counts this node among the primaries.
+    pub(super) fn is_replaced_according_to(&self, peer: &str) -> bool {
+        let report = Address::parse(peer, NODE_PORT).and_then(|address| visit(&self.options.at(&address)));
+        report.is_ok_and(|peer| !peer.primary_ids.contains(&self.id))
+    }
+
     /// Opens a connection for bulk data.
     pub(super) fn connect(&self) -> io::Result<Client> {
-        let mut options = self.options.clone();
-        options.timeout = options.timeout.max(DATA_TIMEOUT);
-        options.connect()
+        Patient::connect(self).map(Client::from_stream)
     }
 
     /// Runs `work` on a new connection. Every error names the node.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Client) -> io::Result<T>) -> io::Result<T> {
-        work(&mut self.connect()?).map_err(|error| at(self.options.address(), error))
+        work(&mut self.connect()?).map_err(|error| at(self.options.address(), classify(error)))
     }
 }
 
+fn foreign_server(info: &Info) -> Option<Recipient> {
+    let (dialect, version) = match (info.get("basalt_version"), info.get("valkey_version")) {
+        (Some(_), _) => return None,
+        (None, Some(version)) => (Dialect::Valkey, version),
+        (None, None) => (Dialect::Redis, info.get("redis_version")?),
+    };
+    let mut numbers = version.split('.').flat_map(str::parse::<u32>);
+    Some(Recipient { dialect, release: (numbers.next()?, numbers.next()?) })
+}
+
 fn visit(options: &Options) -> io::Result<Node> {
-    Node::ask(options, &mut options.connect()?).map_err(|error| at(options.address(), error))
+    Node::ask(options, &mut options.connect()?).map_err(|error| at(options.address(), classify(error)))
 }
 
 /// A node, a group or a cluster.

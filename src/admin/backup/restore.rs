@@ -1,41 +1,55 @@
 //! `basalt restore`: checks a backup and its target, and then copies the libraries, the keys and the users.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 
-use super::catalog::{Libraries, Mark, restore_users};
+use super::capacity::{Capacity, Need};
+use super::catalog::{Libraries, Mark, restore_users, try_users};
 use super::manifest::{Manifest, Part};
 use super::primaries::{Deployment, Node};
-use super::scan::{Entry, scan};
-use super::upload::{PAYLOAD_OVERHEAD_BYTES, Upload};
-use crate::admin::client::{Client, pairs, refusal};
+use super::scan::{Entry, Head, Key, scan};
+use super::upload::Upload;
+use crate::admin::client::{Client, refusal};
 use crate::admin::progress::Progress;
+use crate::rdb::{Recipient, WRITE_VERSION};
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
 /// The number of keys between two updates of the progress.
 const PROGRESS_KEYS: usize = 64;
 const MAX_PASSES: usize = 4;
+/// With this expiry time, RESTORE checks the permissions and decodes the value, but stores nothing.
+const TRIAL_EXPIRY_MS: u64 = 1;
 
 pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     let (folder, mut deployment) = super::start(matches)?;
     let manifest = Manifest::read(&folder)?;
     let chosen = matches.get_one::<Ranges>("slots");
     let slots = chosen.cloned().unwrap_or_else(Ranges::all);
-    let job = Job { mark: Mark::of(&manifest, &slots), folder, manifest, slots, merges: matches.get_flag("merge") };
+    let merges = matches.get_flag("merge");
+    let job = Job {
+        mark: Mark::of(&manifest, &slots),
+        folder,
+        manifest,
+        slots,
+        merges,
+        // A deployment that has kept some data has newer users than the backup.
+        restores_users: chosen.is_none() && !merges,
+        checks_memory: !matches.get_flag("ignore-memory"),
+    };
     let contents = job.inspect()?;
     let targets = deployment.with_primaries(|nodes| job.check_targets(nodes, &contents))?;
     let names = targets.iter().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
     writeln!(io::stdout(), "Plan: restore {} keys in {} slots to {names}", contents.keys, job.slots.len())?;
+    job.rehearse(&contents, &mut deployment).map_err(|error| refusal(format!("{error}\nNothing has changed.")))?;
     if matches.get_flag("dry-run") {
         return writeln!(io::stdout(), "Dry run: the backup is intact, and nothing has changed");
     }
     let mut carry_out = || {
         job.copy(&contents, &mut deployment)?;
-        // A deployment that has kept some data has newer users than the backup.
-        if chosen.is_none() && !job.merges {
+        if job.restores_users {
             restore_users(&job.manifest, &mut deployment)?;
         }
         deployment.with_primaries(|nodes| nodes.iter().try_for_each(|node| node.with(|it| job.mark.remove(it))))
@@ -55,6 +69,8 @@ struct Job {
     slots: Ranges,
     mark: Mark,
     merges: bool,
+    restores_users: bool,
+    checks_memory: bool,
 }
 
 /// What a backup has in the chosen slots.
@@ -62,7 +78,6 @@ struct Job {
 struct Contents {
     keys: u64,
     last_database: u64,
-    longest_payload_bytes: u64,
     libraries: Libraries,
 }
 
@@ -87,16 +102,37 @@ impl Job {
         progress.erase().and(outcome)
     }
 
+    /// Visits the keys of the chosen slots, in a form that their primaries among `targets` read.
+    fn read_for<'a>(
+        &self,
+        targets: impl Iterator<Item = &'a Node>,
+        unit: &str,
+        mut visit: impl FnMut(&Key<'_>, &Path) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let foreign: Vec<&Node> = targets.filter(|node| node.foreign.is_some()).collect();
+        self.read(unit, |entry, path| {
+            let Entry::Key(key) = entry else { return Ok(()) };
+            let owner = foreign.iter().find(|node| node.slots.contains(key.slot()));
+            let Some(recipient) = owner.and_then(|node| node.foreign) else { return visit(&key, path) };
+            // Redis and Valkey refuse each other's versions, but read all their types under this one.
+            let head = Head { rdb_version: WRITE_VERSION, ..key.head };
+            if !Recipient::needs_conversion(head.kind) {
+                return visit(&Key { head, ..key }, path);
+            }
+            let (kind, value) = convert(&key, path, recipient)?;
+            let head = Head { kind, value_bytes: value.len() as u64, ..head };
+            visit(&Key { head, value: Some(&value), ..key }, path)
+        })
+    }
+
     fn inspect(&self) -> io::Result<Contents> {
         let mut contents = Contents::default();
         self.read("keys checked", |entry, _| {
             match entry {
                 Entry::Library(code) => contents.libraries.note(code)?,
                 Entry::Key(key) => {
-                    let payload_bytes = key.head.value_bytes + PAYLOAD_OVERHEAD_BYTES;
                     contents.keys += 1;
                     contents.last_database = contents.last_database.max(key.head.database);
-                    contents.longest_payload_bytes = contents.longest_payload_bytes.max(payload_bytes);
                 }
             }
             Ok(())
@@ -115,7 +151,7 @@ impl Job {
             if node.is_replica {
                 return Err(refusal(format!("{} is a replica. Name its primary", node.name)));
             }
-            is_begun |= node.with(|client| contents.check_limits(client).and_then(|()| self.mark.is_on(client)))?;
+            is_begun |= node.with(|client| contents.check_databases(client).and_then(|()| self.mark.is_on(client)))?;
         }
         if is_begun {
             writeln!(io::stdout(), "Continuing an unfinished restore")?;
@@ -129,6 +165,38 @@ impl Job {
         }
     }
 
+    /// Sends the libraries, users and keys as a trial, which changes nothing.
+    fn rehearse(&self, contents: &Contents, deployment: &mut Deployment) -> io::Result<()> {
+        let try_catalog = |node: &Node| {
+            node.with(|client| {
+                self.mark.try_on(client)?;
+                contents.libraries.try_on(client)?;
+                if self.restores_users {
+                    try_users(&self.manifest, client)?;
+                }
+                Capacity::ask(node, client)
+            })
+        };
+        let targets: Vec<Capacity> =
+            deployment.with_primaries(|nodes| self.targets_among(nodes).map(try_catalog).collect())?;
+        for target in targets.iter().filter(|target| target.is_importing) {
+            writeln!(io::stderr(), "Warning: '{}' is in import-mode, so its keys get no trial", target.node.name)?;
+        }
+        let mut upload = Upload::new(deployment);
+        self.read_for(targets.iter().map(|target| &target.node), "keys tried", |key, path| {
+            let slot = key.slot();
+            let Some(target) = targets.iter().find(|target| target.node.slots.contains(slot)) else { return Ok(()) };
+            target.check_size(key)?;
+            let head = Head { expire_at_ms: Some(TRIAL_EXPIRY_MS), ..key.head };
+            if target.is_importing { Ok(()) } else { upload.add(&Key { head, ..*key }, path, target.need_of(key)) }
+        })?;
+        let needs = upload.finish()?;
+        if self.checks_memory {
+            targets.iter().try_for_each(|it| it.check_memory(needs.get(&it.node.name).copied().unwrap_or_default()))?;
+        }
+        Ok(())
+    }
+
     /// Sends all keys. Repeats that if the primaries have changed meanwhile, because they may have lost some.
     fn copy(&self, contents: &Contents, deployment: &mut Deployment) -> io::Result<()> {
         let prepare = |client: &mut Client| self.mark.set(client).and_then(|()| contents.libraries.add_to(client));
@@ -137,8 +205,8 @@ impl Job {
                 self.targets_among(nodes).map(|node| node.with(prepare).map(|()| node.clone())).collect()
             })?;
             let mut upload = Upload::new(deployment);
-            self.read("keys", |it, path| if let Entry::Key(key) = it { upload.add(&key, path) } else { Ok(()) })?;
-            upload.flush()?;
+            self.read_for(before.iter(), "keys", |key, path| upload.add(key, path, Need::default()))?;
+            upload.finish()?;
             let (after, has_marks) = deployment.with_primaries(|nodes| {
                 let after: Vec<Node> = self.targets_among(nodes).cloned().collect();
                 let marks = after.iter().map(|node| node.with(|client| self.mark.is_on(client)));
@@ -153,6 +221,12 @@ impl Job {
     }
 }
 
+fn convert(key: &Key<'_>, path: &Path, recipient: Recipient) -> io::Result<(u8, Vec<u8>)> {
+    let mut bytes = Vec::with_capacity(key.head.value_bytes as usize);
+    key.open_value(path)?.read_to_end(&mut bytes)?;
+    recipient.convert(key.head.kind, &bytes).map_err(|reason| refusal(format!("{}: {reason}", key.label())))
+}
+
 fn warn_of_evictions((before, after): (&Node, &Node)) -> io::Result<()> {
     match after.evicted_keys.saturating_sub(before.evicted_keys) {
         0 => Ok(()),
@@ -161,24 +235,13 @@ fn warn_of_evictions((before, after): (&Node, &Node)) -> io::Result<()> {
 }
 
 impl Contents {
-    fn check_limits(&self, client: &mut Client) -> io::Result<()> {
-        let Contents { last_database, longest_payload_bytes, .. } = *self;
+    fn check_databases(&self, client: &mut Client) -> io::Result<()> {
+        let last_database = self.last_database;
         if last_database > 0
             && let Reply::Error(text) = client.request(&["SELECT", &last_database.to_string()])?
         {
             return Err(refusal(format!("the backup has keys in database {last_database}: {text}")));
         }
-        // A user without CONFIG gets the node's own error later.
-        let limits =
-            client.request(&["CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit", "maxmemory"])?;
-        let is_short = |limit: &Reply| {
-            limit.text().and_then(|it| it.parse().ok()).is_some_and(|it| (1..longest_payload_bytes).contains(&it))
-        };
-        match pairs(&limits).find(|(_, limit)| is_short(limit)).and_then(|(name, _)| name.text()) {
-            Some(name) => {
-                Err(refusal(format!("the backup has a value of {longest_payload_bytes} bytes. Raise {name}")))
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 }

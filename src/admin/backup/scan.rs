@@ -1,7 +1,7 @@
 //! Reads the keys and libraries of an RDB file in bounded memory, and removes the keys of other slots from one.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::Path;
 
@@ -17,6 +17,8 @@ pub(super) const CHUNK_BYTES: usize = 256 << 10;
 /// A value of this size stays in its file.
 const LARGE_BYTES: usize = 1 << 20;
 const CHECKSUM_BYTES: u64 = 8;
+/// How much of a key's name an error shows.
+const MAX_SHOWN_NAME_BYTES: usize = 100;
 
 pub(super) enum Entry<'a> {
     Key(Key<'a>),
@@ -28,7 +30,7 @@ pub(super) struct Key<'a> {
     pub head: Head,
     /// The end of the record in the file.
     pub end: u64,
-    /// The encoded value, unless it is large. It is the end of the record.
+    /// The encoded value, unless it is large. A large value is the end of its record.
     pub value: Option<&'a [u8]>,
 }
 
@@ -48,6 +50,26 @@ impl Key<'_> {
     pub(super) fn slot(&self) -> u16 {
         cluster_slot_of(self.name)
     }
+
+    pub(super) fn label(&self) -> String {
+        label(self.name, self.head.kind)
+    }
+
+    /// Returns a reader of the encoded value. `path` is the key's file.
+    pub(super) fn open_value(&self, path: &Path) -> io::Result<Box<dyn BufRead + '_>> {
+        if let Some(value) = self.value {
+            return Ok(Box::new(value));
+        }
+        let mut file = open(path)?;
+        file.seek(SeekFrom::Start(self.end - self.head.value_bytes))?;
+        Ok(Box::new(file.take(self.head.value_bytes)))
+    }
+}
+
+/// Names a key and its type for an error.
+pub(super) fn label(name: &[u8], kind: u8) -> String {
+    let shown = String::from_utf8_lossy(&name[..name.len().min(MAX_SHOWN_NAME_BYTES)]);
+    format!("key '{}' (a {})", shown.escape_debug(), rdb::feature_name(kind))
 }
 
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Entry<'_>) -> io::Result<()>;
@@ -55,55 +77,79 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(Entry<'_>) -> io::Result<()>;
 pub(super) struct Scanner {
     reader: Reader,
     sha256: Context,
-    /// That of the latest key.
+    latest: Latest,
+}
+
+/// A copy of the latest key. Only the reader knows where its record ends: a compact hash arrives with the field names
+/// of its template, and so is longer than in the file.
+#[derive(Default)]
+struct Latest {
     head: Head,
+    name: Vec<u8>,
+    /// Empty if the value is large.
+    value: Vec<u8>,
 }
 
 fn damage(error: impl std::fmt::Display) -> io::Error {
     refusal(format!("it is damaged: {error}"))
 }
 
-impl Head {
-    /// Returns the name of a large key once its last piece has passed.
-    fn take(&mut self, item: Item<'_>, visit: Visit<'_>) -> io::Result<Option<Vec<u8>>> {
+fn unreadable(error: rdb::Error) -> io::Error {
+    match error.reason.is_unsupported() {
+        true => refusal(format!("it has data that this tool cannot copy: {}", error.reason)),
+        false => damage(error),
+    }
+}
+
+impl Latest {
+    /// Returns whether the item completes a key.
+    fn absorb(&mut self, item: Item<'_>, visit: Visit<'_>) -> io::Result<bool> {
         match item {
-            Item::Version(number) => self.rdb_version = number as u16,
-            Item::SelectDb(database) => self.database = database,
+            Item::Version(number) => self.head.rdb_version = number as u16,
+            Item::SelectDb(database) => self.head.database = database,
             Item::FunctionLibrary { code } => visit(Entry::Library(&code))?,
             Item::Record { offset, record } => {
                 let Record { expire_at_ms, access, kind, value, .. } = record;
-                let begun = Head { offset, expire_at_ms, access, kind, value_bytes: value.len() as u64, ..*self };
+                let begun = Head { offset, expire_at_ms, access, kind, value_bytes: value.len() as u64, ..self.head };
+                self.name.clear();
+                self.name.extend_from_slice(&record.key);
+                self.value.clear();
                 if !record.is_piece() {
-                    let end = offset + record.raw.len() as u64;
-                    return visit(Entry::Key(Key { name: &record.key, head: begun, end, value: Some(value) }))
-                        .map(|()| None);
+                    self.head = begun;
+                    self.value.extend_from_slice(value);
+                    return Ok(true);
                 }
                 let (bytes, is_last) = pieces::read(&mut { value }).map_err(damage)?;
                 match bytes {
                     [kind, rest @ ..] if !record.part => {
-                        *self = Head { kind: *kind, value_bytes: rest.len() as u64, ..begun }
+                        self.head = Head { kind: *kind, value_bytes: rest.len() as u64, ..begun }
                     }
-                    _ => self.value_bytes += bytes.len() as u64,
+                    _ => self.head.value_bytes += bytes.len() as u64,
                 }
-                return Ok(is_last.then(|| record.key.to_vec()));
+                return Ok(is_last);
             }
             _ => {}
         }
-        Ok(None)
+        Ok(false)
+    }
+
+    fn ending_at(&self, end: u64) -> Entry<'_> {
+        let value = Some(self.value.as_slice()).filter(|value| !value.is_empty());
+        Entry::Key(Key { name: &self.name, head: self.head, end, value })
     }
 }
 
 impl Scanner {
     pub(super) fn new() -> Scanner {
         let reader = Reader::new(u32::MAX.into(), true).splitting_from(LARGE_BYTES, LARGE_BYTES);
-        Scanner { reader, sha256: Context::new(&SHA256), head: Head::default() }
+        Scanner { reader, sha256: Context::new(&SHA256), latest: Latest::default() }
     }
 
     pub(super) fn feed(&mut self, mut bytes: &[u8], visit: Visit<'_>) -> io::Result<()> {
         self.sha256.update(bytes);
-        while let Some(item) = self.reader.next(&mut bytes).map_err(damage)? {
-            if let Some(name) = &self.head.take(item, visit)? {
-                visit(Entry::Key(Key { name, head: self.head, end: self.reader.item_end(), value: None }))?;
+        while let Some(item) = self.reader.next(&mut bytes).map_err(unreadable)? {
+            if self.latest.absorb(item, visit)? {
+                visit(self.latest.ending_at(self.reader.item_end()))?;
             }
         }
         if bytes.is_empty() { Ok(()) } else { Err(damage(rdb::Reason::Trailing)) }
@@ -111,10 +157,12 @@ impl Scanner {
 
     /// Returns the SHA-256 digest of the file.
     pub(super) fn finish(mut self, visit: Visit<'_>) -> io::Result<String> {
-        while let Some(item) = self.reader.drain().map_err(damage)? {
-            self.head.take(item, visit)?;
+        while let Some(item) = self.reader.drain().map_err(unreadable)? {
+            if self.latest.absorb(item, visit)? {
+                visit(self.latest.ending_at(self.reader.item_end()))?;
+            }
         }
-        self.reader.finish().map_err(damage).map(|()| hex(self.sha256.finish()))
+        self.reader.finish().map_err(unreadable).map(|()| hex(self.sha256.finish()))
     }
 }
 
@@ -134,7 +182,7 @@ pub(super) fn for_each_chunk(
     }
 }
 
-pub(super) fn open(path: &Path) -> io::Result<BufReader<File>> {
+fn open(path: &Path) -> io::Result<BufReader<File>> {
     File::open(path).map(|file| BufReader::with_capacity(CHUNK_BYTES, file))
 }
 
@@ -165,4 +213,34 @@ pub(super) fn copy_slots(path: &Path, slots: &Ranges, target: &File) -> io::Resu
     leave_out(len - CHECKSUM_BYTES..len)?;
     output.write_all(&checksum.finish().to_le_bytes())?;
     output.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compact_hash_ends_where_it_does_in_the_file() {
+        let records = [&b"\x20\x01h\x07\x01v"[..], b"\x00\x01s\x01w"];
+        let file = [&b"REDIS0015\xf2\x07\x01\x05field"[..], records[0], records[1], b"\xff\0\0\0\0\0\0\0\0"].concat();
+        for chunk_bytes in [1, file.len()] {
+            let mut found = Vec::new();
+            let mut note = |entry: Entry<'_>| {
+                if let Entry::Key(key) = entry {
+                    found.push(&file[key.head.offset as usize..key.end as usize]);
+                }
+                Ok(())
+            };
+            let mut scanner = Scanner::new();
+            file.chunks(chunk_bytes).for_each(|chunk| scanner.feed(chunk, &mut note).unwrap());
+            scanner.finish(&mut note).unwrap();
+            assert_eq!(found, records);
+        }
+    }
+
+    #[test]
+    fn an_unsupported_type_is_not_called_damage() {
+        let error = Scanner::new().feed(b"REDIS0014\x1c\x01a", &mut |_| Ok(())).unwrap_err().to_string();
+        assert!(error.contains("array values are not supported") && !error.contains("damaged"), "{error}");
+    }
 }

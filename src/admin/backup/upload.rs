@@ -2,15 +2,20 @@
 //!
 //! RESTORE leaves an existing key alone, so any command can be repeated after a failover or a move of slots.
 
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::collections::HashMap;
+use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::Path;
 
+use super::capacity::Need;
 use super::catalog::stored;
+use super::download::failure_of;
 use super::primaries::{Deployment, Node};
+use super::retries::Backoff;
 use super::scan::{self, CHUNK_BYTES, Head, Key};
-use crate::admin::client::{Client, at, is_final, refusal, retry};
+use crate::admin::client::{Client, at, is_closed, is_final, refusal, retry};
 use crate::rdb::crc::Crc64;
+use crate::resp::reply::Reply;
 
 /// The limits of the commands in flight, over all primaries.
 const BATCH_KEYS: usize = 1024;
@@ -27,7 +32,7 @@ struct Link {
 impl Link {
     fn select(&mut self, database: u64) -> io::Result<()> {
         if std::mem::replace(&mut self.database, database) != database {
-            self.client.run(&format!("SELECT {database}"))?;
+            stored(self.client.request(&["SELECT", &database.to_string()])?)?;
         }
         Ok(())
     }
@@ -36,9 +41,29 @@ impl Link {
 /// A command that no primary has confirmed.
 struct Pending {
     slot: u16,
+    name: Vec<u8>,
+    kind: u8,
+    need: Need,
     /// Its place in the batch.
     bytes: Range<usize>,
     is_stored: bool,
+}
+
+/// By the name of each primary, the memory for the keys that it did not have yet.
+pub(super) type Needs = HashMap<String, Need>;
+
+impl Pending {
+    fn confirm(&mut self, reply: Reply, node: &Node, needs: &mut Needs) -> io::Result<()> {
+        if !matches!(reply, Reply::Error(_)) {
+            needs.entry(node.name.clone()).or_default().add(self.need);
+        }
+        stored(reply).map_err(|error| match is_final(&error) {
+            true => at(format!("{} does not accept {}", node.name, scan::label(&self.name, self.kind)), error),
+            false => at(&node.name, error),
+        })?;
+        self.is_stored = true;
+        Ok(())
+    }
 }
 
 pub(super) struct Upload<'a> {
@@ -48,6 +73,7 @@ pub(super) struct Upload<'a> {
     database: u64,
     batch: Vec<u8>,
     pending: Vec<Pending>,
+    needs: Needs,
 }
 
 fn no_owner() -> io::Error {
@@ -56,24 +82,47 @@ fn no_owner() -> io::Error {
 
 impl Upload<'_> {
     pub(super) fn new(deployment: &mut Deployment) -> Upload<'_> {
-        Upload { deployment, links: Vec::new(), database: 0, batch: Vec::new(), pending: Vec::new() }
+        Upload {
+            deployment,
+            links: Vec::new(),
+            database: 0,
+            batch: Vec::new(),
+            pending: Vec::new(),
+            needs: Needs::new(),
+        }
     }
 
     /// Adds a key of the file at `path`.
-    pub(super) fn add(&mut self, key: &Key<'_>, path: &Path) -> io::Result<()> {
+    pub(super) fn add(&mut self, key: &Key<'_>, path: &Path, need: Need) -> io::Result<()> {
         if key.head.database != self.database || self.pending.len() >= BATCH_KEYS || self.batch.len() >= BATCH_BYTES {
             self.flush()?;
             self.database = key.head.database;
         }
-        let (start, slot) = (self.batch.len(), key.slot());
-        let Some(value) = key.value else { return self.with_links(|upload| upload.send_large(key, path)) };
+        let start = self.batch.len();
+        let mut command = Pending {
+            slot: key.slot(),
+            name: key.name.into(),
+            kind: key.head.kind,
+            need,
+            bytes: start..start,
+            is_stored: false,
+        };
+        let Some(value) = key.value.filter(|value| value.len() < BATCH_BYTES) else {
+            return self.with_links(|upload| upload.send_large(key, path, &mut command));
+        };
         write_restore(&mut self.batch, key, value)?;
-        self.pending.push(Pending { slot, bytes: start..self.batch.len(), is_stored: false });
+        command.bytes.end = self.batch.len();
+        self.pending.push(command);
         Ok(())
     }
 
     /// Returns once the primaries have confirmed all keys.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(super) fn finish(mut self) -> io::Result<Needs> {
+        self.flush()?;
+        Ok(self.needs)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         self.with_links(Upload::send_batch)?;
         self.pending.clear();
         self.batch.clear();
@@ -81,7 +130,9 @@ impl Upload<'_> {
     }
 
     fn with_links(&mut self, mut work: impl FnMut(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        let mut backoff = Backoff::default();
         retry(self.deployment.wait, || {
+            backoff.before_attempt();
             if self.links.is_empty() {
                 let link = |node: Node| Ok(Link { client: node.connect()?, node, database: 0 });
                 self.links = self.deployment.survey()?.into_iter().map(link).collect::<io::Result<_>>()?;
@@ -102,23 +153,31 @@ impl Upload<'_> {
         let mut failure = no_owner();
         for Link { node, client, .. } in &mut self.links {
             for command in self.pending.iter_mut().filter(|command| node.slots.contains(command.slot)) {
-                match stored(client.reply().map_err(|error| at(&node.name, error))?) {
-                    Ok(()) => command.is_stored = true,
-                    Err(error) if is_final(&error) => return Err(at(&node.name, error)),
-                    Err(error) => failure = at(&node.name, error),
+                let reply = client.reply().map_err(|error| at(&node.name, error))?;
+                match command.confirm(reply, node, &mut self.needs) {
+                    Ok(()) => {}
+                    Err(error) if is_final(&error) => return Err(error),
+                    Err(error) => failure = error,
                 }
             }
         }
         if self.pending.iter().all(|command| command.is_stored) { Ok(()) } else { Err(failure) }
     }
 
-    fn send_large(&mut self, key: &Key<'_>, path: &Path) -> io::Result<()> {
+    fn send_large(&mut self, key: &Key<'_>, path: &Path, command: &mut Pending) -> io::Result<()> {
         let link = self.links.iter_mut().find(|link| link.node.slots.contains(key.slot())).ok_or_else(no_owner)?;
-        let mut file = scan::open(path)?;
-        file.seek(SeekFrom::Start(key.end - key.head.value_bytes))?;
+        let value = key.open_value(path).map_err(failure_of(path))?;
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, &mut link.client);
-        let sent = write_restore(&mut out, key, file.take(key.head.value_bytes)).and_then(|()| out.flush());
-        sent.and_then(|()| stored(out.get_mut().reply()?)).map_err(|error| at(&link.node.name, error))
+        let sent = write_restore(&mut out, key, value).and_then(|()| out.flush());
+        // Dropping the writer would wait for a frozen node again.
+        let (client, _) = out.into_parts();
+        let reply = match sent {
+            Err(error) if !is_closed(&error) => Err(error),
+            // A node that finds the value too long replies before it closes the connection.
+            _ => client.reply(),
+        };
+        let reply = reply.map_err(|error| at(format!("{}: {}", link.node.name, key.label()), error))?;
+        command.confirm(reply, &link.node, &mut self.needs)
     }
 }
 

@@ -48,6 +48,19 @@ fn three_groups_are_restored_into_two_and_one_through_failovers() {
 }
 
 #[test]
+fn a_restore_leaves_a_frozen_primary_once_it_is_replaced() {
+    let mut group = Group::start(3, &[PATIENT]);
+    let old = group.settle();
+    group[old].conn().ok("CLIENT PAUSE 100000 WRITE");
+    let tool = Tool::start(&format!("restore tests/upgrade/backup-1 {} --timeout 1000", group[old].address));
+    wait_until("the restore waits", || group[old].conn().ok("INFO clients").text().contains("blocked_clients:1"));
+    group[old].pause();
+    assert_says(&tool.finish(0), "has been replaced");
+    group[old].kill();
+    assert_eq!(group[group.primary()].conn().ok("GET key").text(), "value");
+}
+
+#[test]
 fn a_backup_at_any_stage_of_a_transfer_has_each_key_once() {
     let mut scene = Scene::start(&[]);
     for stage in Stage::ALL {

@@ -1,0 +1,112 @@
+//! Whether a primary has room for a restore: for each value, and in memory for all keys.
+
+use std::io::{self, Write};
+
+use super::primaries::Node;
+use super::scan::Key;
+use super::upload::PAYLOAD_OVERHEAD_BYTES;
+use crate::admin::client::{Client, Info, entry, refusal};
+use crate::base::clock::unix_ms;
+use crate::rdb;
+use crate::types::value::Value;
+use crate::types::{Encodings, Object};
+
+/// What a key takes beside its name and value. Both are low estimates, so that data that fits is not refused.
+const BASALT_KEY_BYTES: u64 = 8;
+const PEER_KEY_BYTES: u64 = 24;
+/// A warning is printed unless this multiple of the estimate fits.
+const SAFE_FACTOR: u64 = 2;
+const SIZE_LIMITS: [&str; 3] = ["proto-max-bulk-len", "client-query-buffer-limit", "maxmemory"];
+
+/// An estimate of the memory that some keys take.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Need {
+    bytes: u64,
+    bytes_without_expiry: u64,
+}
+
+impl Need {
+    pub(super) fn add(&mut self, other: Need) {
+        self.bytes += other.bytes;
+        self.bytes_without_expiry += other.bytes_without_expiry;
+    }
+}
+
+pub(super) struct Capacity {
+    pub node: Node,
+    /// In `import-mode` Valkey stores even an expired key, so it cannot be sent one as a trial.
+    pub is_importing: bool,
+    /// The lowest limit on the size of a value, and its directive.
+    size_limit: Option<(u64, &'static str)>,
+    /// `None` without `maxmemory`.
+    free_bytes: Option<u64>,
+    policy: String,
+    /// Whether values may be compressed or moved to an SSD.
+    shrinks_values: bool,
+}
+
+impl Capacity {
+    pub(super) fn ask(node: &Node, client: &mut Client) -> io::Result<Capacity> {
+        let info = Info::of(client.run("INFO memory")?)?;
+        let used_bytes = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
+        // A user without CONFIG gets the node's own error for a long value.
+        let words = [&["CONFIG", "GET", "import-mode", "tier-dir", "value-compression"][..], &SIZE_LIMITS[..]].concat();
+        let config = client.request(&words)?;
+        let setting = |name: &str| entry(&config, name).text();
+        let limits = SIZE_LIMITS.into_iter().filter_map(|name| Some((setting(name)?.parse::<u64>().ok()?, name)));
+        let may_shrink = setting("tier-dir") != Some("") || setting("value-compression") == Some("lz4");
+        Ok(Capacity {
+            node: node.clone(),
+            is_importing: node.foreign.is_some() && setting("import-mode") == Some("yes"),
+            size_limit: limits.filter(|(bytes, _)| *bytes > 0).min(),
+            free_bytes: Some(info.number("maxmemory")).filter(|max| *max > 0).map(|max| max.saturating_sub(used_bytes)),
+            policy: info.get("maxmemory_policy").unwrap_or_default().into(),
+            shrinks_values: node.foreign.is_none() && may_shrink,
+        })
+    }
+
+    pub(super) fn check_size(&self, key: &Key<'_>) -> io::Result<()> {
+        let bytes = key.head.value_bytes + PAYLOAD_OVERHEAD_BYTES;
+        match self.size_limit.filter(|(limit, _)| *limit < bytes) {
+            Some((_, directive)) => {
+                Err(refusal(format!("{}: {} has {bytes} bytes. Raise {directive}", self.node.name, key.label())))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// A large value counts with its size in the file.
+    pub(super) fn need_of(&self, key: &Key<'_>) -> Need {
+        if self.free_bytes.is_none() || key.head.expire_at_ms.is_some_and(|at_ms| at_ms <= unix_ms()) {
+            return Need::default();
+        }
+        let decode = |bytes: &[u8]| rdb::decode_value(key.head.kind, bytes, u32::MAX.into(), &Encodings::default());
+        let value_bytes = match key.value.map(decode) {
+            Some(Ok(Value::Str(bytes) | Value::Packed(_, bytes))) => bytes.len() as u64,
+            // A long list may be stored compressed.
+            Some(Ok(Value::Object(object))) if matches!(*object, Object::List(_)) => key.head.value_bytes,
+            Some(Ok(Value::Object(object))) => object.heap_bytes() as u64,
+            Some(Ok(Value::Int(_)) | Err(_)) | None => key.head.value_bytes,
+        };
+        let overhead = if self.node.foreign.is_some() { PEER_KEY_BYTES } else { BASALT_KEY_BYTES };
+        let bytes = overhead + key.name.len() as u64 + value_bytes;
+        Need { bytes, bytes_without_expiry: if key.head.expire_at_ms.is_none() { bytes } else { 0 } }
+    }
+
+    /// Refuses keys that the node can neither hold nor evict, and warns if they may not fit.
+    pub(super) fn check_memory(&self, need: Need) -> io::Result<()> {
+        let Some(free) = self.free_bytes.filter(|free| need.bytes * SAFE_FACTOR > *free) else { return Ok(()) };
+        let resident_bytes = match self.policy.as_str() {
+            _ if self.shrinks_values => 0,
+            "noeviction" => need.bytes,
+            // A node that has keys may make room by evicting those.
+            policy if policy.starts_with("volatile") && self.node.keys == 0 => need.bytes_without_expiry,
+            _ => 0,
+        };
+        let facts = format!("'{}' has {free} bytes of memory free for about {} of keys", self.node.name, need.bytes);
+        if resident_bytes > free {
+            return Err(refusal(format!("{facts}. Raise maxmemory, or add --ignore-memory to try anyway")));
+        }
+        writeln!(io::stderr(), "Warning: {facts}, which may not fit (maxmemory-policy {})", self.policy)
+    }
+}
