@@ -13,6 +13,7 @@ mod generator;
 mod support;
 
 mod backup;
+mod backup_pairs;
 mod bloom;
 mod checkers;
 mod checksums;
