@@ -625,6 +625,7 @@ fn group_cluster() -> Table {
     Table::new()
         .row("groups", cluster::MAX_GROUPS, "A further group cannot join.")
         .row("slot ranges of a group or a transfer", cluster::MAX_RANGES, "The move is refused.")
+        .row("plans in one run of `rebalance --by-memory`", 3, "The tool exits with 1.")
         .row("transfers of a group at once", 1, "`TRYAGAIN`.")
         .row(
             "time that commands wait for an election or for moving slots",

@@ -1,4 +1,4 @@
-//! Estimates the memory that slots take, from each group's memory and its number of keys per slot. Does no I/O.
+//! The memory that slots take, and how much of it fits into a group. Does no I/O.
 
 use super::plan::Move;
 use super::view::View;
@@ -66,12 +66,23 @@ impl Weights {
         Weights(vec![0; SLOTS.into()])
     }
 
-    /// Divides a group's data among the slots in which it has keys.
-    pub(super) fn add(&mut self, group: &View, key_counts: &[(u16, u64)]) {
-        let keys = key_counts.iter().map(|(_, count)| count).sum();
-        for (slot, count) in key_counts {
-            self.0[usize::from(*slot)] += share(group.memory.data, *count, keys);
+    /// Divides a group's data among its slots, in proportion to their sizes or their numbers of keys.
+    pub(super) fn add(&mut self, group: &View, parts: &[(u16, u64)]) {
+        let whole = parts.iter().map(|(_, part)| part).sum();
+        for (slot, part) in parts {
+            self.0[usize::from(*slot)] += share(group.memory.data, *part, whole);
         }
+    }
+
+    /// Adds the measured sizes of the slots that a group owns.
+    pub(super) fn add_measured(&mut self, group: &View, sizes: &[(u16, u64)]) {
+        for (slot, bytes) in sizes.iter().filter(|(slot, _)| group.own.slots.contains(*slot)) {
+            self.0[usize::from(*slot)] += bytes;
+        }
+    }
+
+    pub(super) fn by_slot(&self) -> &[u64] {
+        &self.0
     }
 
     pub(super) fn of_slot(&self, slot: u16) -> u64 {

@@ -6,6 +6,8 @@
 //! - The groups decide what is safe. A stale plan can only be refused.
 
 mod admission;
+mod by_memory;
+mod level;
 mod memory;
 mod nodes;
 mod plan;
@@ -120,14 +122,13 @@ pub(super) fn add(matches: &ArgMatches) -> io::Result<()> {
 pub(super) fn rebalance(matches: &ArgMatches) -> io::Result<()> {
     let mut tool = Tool::of(matches)?;
     let seed = tool.cluster_node(matches)?;
+    if matches.get_flag("by-memory") {
+        return by_memory::rebalance(&mut tool, seed);
+    }
     let groups = tool.await_transfers(&[seed])?;
     let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
-    let (moves, subject) = match matches.get_flag("by-memory") {
-        true => (Layout::of(&groups).level(&tool.retry(|nodes| nodes.weigh(&groups))?), "data is"),
-        false => (Layout::of(&groups).fill(|_| true), "slots are"),
-    };
-    tool.carry_out(&groups, &admission, &moves)?;
-    tool.conclude(&format!("The {subject} divided evenly among {} groups", groups.len()))
+    tool.carry_out(&groups, &admission, &Layout::of(&groups).fill(|_| true))?;
+    tool.conclude(&format!("The slots are divided evenly among {} groups", groups.len()))
 }
 
 pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::memory::Weights;
 use super::view::{INFO_COMMAND, Row, View};
-use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, refusal};
+use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, items, refusal};
 use crate::cluster::groups::{REQUEST_TIMEOUT_MS, UNCONFIRMED};
 use crate::resp::reply::Reply;
 use crate::slots::{Ranges, SLOTS};
@@ -121,12 +121,42 @@ impl Nodes {
         Ok(used)
     }
 
+    /// Divides each group's memory among its slots. Keys count as equally large on a primary that cannot measure.
     pub(super) fn weigh(&mut self, groups: &[View]) -> io::Result<Weights> {
         let mut weights = Weights::new();
         for group in groups {
-            weights.add(group, &self.key_counts(group)?);
+            let parts = self.slot_sizes(group)?.map_or_else(|| self.key_counts(group), Ok)?;
+            weights.add(group, &parts);
         }
         Ok(weights)
+    }
+
+    /// Returns the bytes of the keys and values in each slot, or `None` if a primary cannot measure them.
+    pub(super) fn measure(&mut self, groups: &[View]) -> io::Result<Option<Weights>> {
+        let mut weights = Weights::new();
+        for group in groups {
+            let Some(sizes) = self.slot_sizes(group)? else { return Ok(None) };
+            weights.add_measured(group, &sizes);
+        }
+        Ok(Some(weights))
+    }
+
+    /// Returns `None` if the primary's release lacks `CLUSTER GROUPS SIZES`. A slot may be listed in several parts.
+    fn slot_sizes(&mut self, group: &View) -> io::Result<Option<Vec<(u16, u64)>>> {
+        let primary = self.refresh(group)?;
+        self.with(&primary.address, |client| {
+            let (mut cursor, mut sizes) = (0, Vec::new());
+            loop {
+                let reply = match client.run(&format!("CLUSTER GROUPS SIZES {cursor}")) {
+                    Err(error) if error.to_string() == "ERR syntax error" => return Ok(None),
+                    result => result?,
+                };
+                cursor = read_sizes(&reply, &mut sizes).ok_or_else(|| refusal("the slots' sizes are malformed"))?;
+                if cursor == 0 {
+                    return Ok(Some(sizes));
+                }
+            }
+        })
     }
 
     fn key_counts(&mut self, group: &View) -> io::Result<Vec<(u16, u64)>> {
@@ -144,4 +174,14 @@ impl Nodes {
         }
         Ok(used)
     }
+}
+
+/// Adds a reply of `CLUSTER GROUPS SIZES` to `sizes`, and returns its cursor.
+fn read_sizes(reply: &Reply, sizes: &mut Vec<(u16, u64)>) -> Option<u64> {
+    let [cursor, list] = items(reply) else { return None };
+    for pair in list.text()?.split_ascii_whitespace() {
+        let (slot, bytes) = pair.split_once(':')?;
+        sizes.push((slot.parse::<u16>().ok().filter(|slot| *slot < SLOTS)?, bytes.parse().ok()?));
+    }
+    cursor.text()?.parse().ok()
 }

@@ -1,21 +1,18 @@
 //! Decides which slots move where. Groups are given by their index. Does no I/O.
 //!
 //! Invariants
-//! - In one plan a slot moves at most once, and two groups have at most one move. Any order of them works.
-//! - A group either gives or receives, so no fewer slots could move.
+//! - In one plan a slot moves at most once, and a group has at most one move to each other. Any order of them works.
+//! - A group either gives or receives, so no fewer slots could move. Only levelling may exchange slots.
 
+use std::collections::BTreeMap;
+
+use super::level::Division;
 use super::memory::Weights;
 use super::view::View;
 use crate::cluster::groups::MAX_RANGES;
 use crate::slots::{Ranges, SLOTS};
 
 const ALL_SLOTS: usize = SLOTS as usize;
-/// An excess over the mean weight that may be an error of the estimate.
-const LEVEL_TOLERANCE_PERCENT: u64 = 5;
-/// Levelling ends within this fraction of the mean weight.
-const LEVEL_PRECISION: u64 = 200;
-/// Each slot that is too heavy to move splits a range. This limits the ranges of one move.
-const MAX_LEVEL_RANGES: usize = 16;
 
 pub(super) struct Move {
     pub from: usize,
@@ -88,31 +85,38 @@ impl Layout {
         self.resize(&counts)
     }
 
-    /// Moves slots from the groups with more than the mean weight to those with less.
+    /// Evens out the groups' bytes. The moves to the emptiest groups come first, so that the others gain room.
     pub(super) fn level(&mut self, weights: &Weights) -> Vec<Move> {
-        let (mean, order) = (weights.of(&Ranges::all()) / self.slots.len() as u64, self.by_name());
-        let mut loads: Vec<u64> = self.slots.iter().map(|slots| weights.of(slots)).collect();
+        let (before, order) = (self.division(weights), self.by_name());
+        let loads: Vec<u64> = self.slots.iter().map(|slots| weights.of(slots)).collect();
+        let mut after = before.clone();
+        after.level();
+        let mut pieces: BTreeMap<(usize, usize), Ranges> = BTreeMap::new();
+        for (slot, (from, to)) in (0..SLOTS).zip(before.owners().iter().zip(after.owners())) {
+            if from != to {
+                pieces.entry((order[*from], order[*to])).or_default().insert(slot);
+            }
+        }
         let mut moves = Vec::new();
-        if loads.iter().all(|load| *load <= mean + mean * LEVEL_TOLERANCE_PERCENT / 100) {
-            return moves;
+        for ((from, to), slots) in pieces {
+            self.apply(&mut moves, Move { from, to, slots, keeps_keys: false });
         }
-        for (&from, &to) in order.iter().flat_map(|from| order.iter().map(move |to| (from, to))) {
-            let mut room = loads[from].saturating_sub(mean).min(mean.saturating_sub(loads[to]));
-            let (mut slots, least) = (Ranges::default(), mean / LEVEL_PRECISION);
-            for slot in self.slots[from].iter() {
-                if room <= least || slots.pairs().len() > MAX_LEVEL_RANGES {
-                    break;
-                } else if weights.of_slot(slot) <= room {
-                    room -= weights.of_slot(slot);
-                    slots.insert(slot);
-                }
-            }
-            if let moved @ 1.. = weights.of(&slots) {
-                (loads[from], loads[to]) = (loads[from] - moved, loads[to] + moved);
-                self.apply(&mut moves, Move { from, to, slots, keeps_keys: false });
-            }
-        }
+        moves.sort_by_key(|it| loads[it.to]);
         moves
+    }
+
+    /// Returns the slot that keeps a levelled layout from being even.
+    pub(super) fn obstacle(&self, weights: &Weights) -> Option<u16> {
+        self.division(weights).obstacle().map(|slot| slot as u16)
+    }
+
+    /// The result numbers the groups in the order of their names.
+    fn division<'a>(&self, weights: &'a Weights) -> Division<'a> {
+        let mut owners = vec![0; ALL_SLOTS];
+        for (rank, group) in self.by_name().into_iter().enumerate() {
+            self.slots[group].iter().for_each(|slot| owners[usize::from(slot)] = rank);
+        }
+        Division::new(weights.by_slot(), owners, self.slots.len())
     }
 
     /// Gives all slots of a group to the smallest other groups.

@@ -86,7 +86,7 @@ pub(super) const COMMANDS: &[Command] = &[
             migration("groups", -3)
                 .flags(Flags::NO_MULTI)
                 .about("8.8.0", COMPLEXITY_BY_SLOTS, "Changes the groups of a cluster of groups, or moves slots between them.")
-                .syntax("<CREATE | JOIN host:port [KEEPKEYS] | MOVE group start-slot end-slot [KEEPKEYS] | CANCEL | LEAVE | REPLACE | FORGET group [WITHOUT group] [FORCE]>"),
+                .syntax("<CREATE | JOIN host:port [KEEPKEYS] | MOVE group start-slot end-slot [KEEPKEYS] | CANCEL | LEAVE | REPLACE | FORGET group [WITHOUT group] [FORCE] | SIZES cursor>"),
             cluster("info", 2)
                 .flags(Flags::LOADING)
                 .about("3.0.0", COMPLEXITY_O1, "Describes the state of the cluster.")

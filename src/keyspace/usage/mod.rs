@@ -6,6 +6,7 @@
 mod census;
 mod prefixes;
 mod sizes;
+mod slot_sizes;
 mod watch;
 
 pub(crate) use census::Census;
@@ -13,6 +14,7 @@ pub use census::{MAX_LARGE_KEY_BYTES, MAX_LARGE_KEYS};
 pub(crate) use prefixes::{Counts, Tally};
 pub use prefixes::{MAX_LISTED_PREFIXES, MAX_PREFIX_BYTES, MAX_PREFIX_LEVELS};
 pub(crate) use sizes::KeySizes;
+pub(crate) use slot_sizes::SlotSizes;
 pub(crate) use watch::{Passes, Watch};
 
 use super::entry::Entry;

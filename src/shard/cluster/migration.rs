@@ -27,6 +27,7 @@ use crate::shard::data::eviction::Demand;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Answer, SHUTTING_DOWN, TaskCall, ask_control};
 use crate::shard::role::Role;
+use crate::shard::server::slot_sizes;
 use crate::shard::{Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
@@ -153,6 +154,9 @@ impl Shard {
 
     pub(in crate::shard) fn migration_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let name = self.env.commands.get(id).name;
+        if name == "groups" && args.len() == 4 && args.is(2, "sizes") && self.env.config.cluster_enabled {
+            return self.start_call(client, id, args, slot_sizes);
+        }
         if name != "syncslots" || !self.env.config.cluster_enabled || self.env.config.group.is_some() {
             return self.start_call(client, id, args, move |call| command(call, name));
         }

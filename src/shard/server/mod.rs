@@ -45,6 +45,7 @@ pub(super) use script_scan::HeldDatabase;
 pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
 pub(super) use shared_calls::SharedCalls;
+pub(super) use usage::slot_sizes;
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;

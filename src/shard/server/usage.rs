@@ -1,5 +1,5 @@
-//! MEMORY PREFIXES and `INFO keysizes`: takes a pass over the node's keys from shard to shard, in slices between other
-//! commands. `keyspace/usage/` does the counting.
+//! MEMORY PREFIXES, `INFO keysizes` and CLUSTER GROUPS SIZES: takes a pass over the node's keys from shard to shard, in
+//! slices between other commands. `keyspace/usage/` does the counting.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,10 +8,11 @@ use crate::acl::User;
 use crate::base::clock;
 use crate::base::swarm::threshold;
 use crate::commands::Error;
-use crate::keyspace::usage::{Census, Collector, Counts, KeySizes, Passes, Watch};
+use crate::keyspace::usage::{Census, Collector, Counts, KeySizes, Passes, SlotSizes, Watch};
 use crate::keyspace::{Kind, slot_at};
 use crate::resp::{Out, Writer};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply};
+use crate::types::numbers::parse_u64;
 
 /// The work of one STEP per active shard, and the least time between two. Any number of viewers costs about 2 %.
 const STEP_WORK_US: usize = 20_000;
@@ -62,6 +63,24 @@ async fn pass<C: Collector>(
 
 pub(super) async fn key_sizes(call: &TaskCall) -> Result<String, Error> {
     Ok(pass(call, KeySizes::default(), 0, |_| false).await?.0.to_string())
+}
+
+/// CLUSTER GROUPS SIZES cursor
+pub(in crate::shard) async fn slot_sizes(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let from = parse_u64(call.args().get(3)).ok_or(Error::text("ERR invalid cursor"))?;
+    let end_us = clock::steady_us() + MAX_STEP_US;
+    let is_enough = |work_us: u64| work_us >= STEP_WORK_US as u64 || clock::steady_us() >= end_us;
+    let (sizes, next) = pass(&call, SlotSizes::new(), from, is_enough).await?;
+    // A step that has not advanced must not return the cursor 0, which means the end.
+    if next == Some(0) {
+        return Err(MOVING);
+    }
+    build_reply(call.proto, |out| {
+        out.array(2);
+        out.bulk_str(&next.unwrap_or(0).to_string());
+        out.bulk_str(&sizes.text());
+        Ok(())
+    })
 }
 
 /// Runs `f` with a shard's watch and time.

@@ -1,7 +1,7 @@
 //! `basalt add-group`, `remove-group` and `rebalance`.
 
 use super::{PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
-use crate::common::{Rng, data_bytes, ok, slot_of, wait_until};
+use crate::common::{Rng, data_bytes, info_number, ok, slot_of, wait_until};
 use crate::support::{Cluster, key_in};
 
 /// Makes the transfers of a group's current primary stop before the slots close.
@@ -144,6 +144,45 @@ fn rebalance_can_weigh_by_memory() {
     run(&format!("rebalance --by-memory {}", cluster[0][0].address));
     let keys = [0, 1].map(|group| cluster.conn(group).ok("DBSIZE").int());
     assert!(keys[0] + keys[1] == 1001 && keys[0].abs_diff(keys[1]) < 200, "{keys:?}");
+}
+
+#[test]
+fn rebalance_weighs_large_keys_and_names_a_slot_that_is_too_large() {
+    let cluster = Cluster::start(2, &[PATIENT]);
+    (0..2).for_each(|group| drop(fill(&cluster, group, 50)));
+    let (mut conn, mut rng) = (cluster.conn(0), Rng::new(2));
+    let large: Vec<String> = (0..10).map(|number| key_in(number * 100..=number * 100 + 99)).collect();
+    large.iter().for_each(|key| assert_eq!(conn.argv(&[b"SET", key.as_bytes(), &rng.bytes(300_000)]), ok()));
+    let rebalance = format!("rebalance --by-memory {}", cluster[0][0].address);
+    assert_says(&run(&rebalance), "divided evenly");
+    let kept: Vec<&String> = large.iter().filter(|key| !conn.cmd(&format!("STRLEN {key}")).is_error()).collect();
+    assert_eq!(kept.len(), 5);
+    assert!(!run(&rebalance).contains("Plan"));
+
+    assert_eq!(conn.argv(&[b"SET", kept[0].as_bytes(), &rng.bytes(8_000_000)]), ok());
+    assert_says(&run(&rebalance), &format!("stays uneven: slot {} has", slot_of(kept[0].as_bytes())));
+    assert!(!run(&rebalance).contains("Plan"));
+}
+
+#[test]
+fn the_sizes_of_slots_include_cold_values() {
+    let cluster = Cluster::start(1, &[PATIENT, ("tier-dir", "."), ("tier-size", "80mb"), ("maxmemory", "8mb")]);
+    let mut conn = cluster.conn(0);
+    conn.ok("DEBUG POPULATE 5000 key 4000");
+    wait_until("most values are cold", || info_number(&mut conn, "tier_values_bytes") > 10_000_000);
+    let (mut cursor, mut bytes) = ("0".to_owned(), 0);
+    loop {
+        let reply = conn.ok(&format!("CLUSTER GROUPS SIZES {cursor}")).items();
+        for pair in reply[1].text().split_whitespace() {
+            bytes += pair.split_once(':').unwrap().1.parse::<u64>().unwrap();
+        }
+        cursor = reply[0].text();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert!((20_000_000..24_000_000).contains(&bytes), "{bytes}");
+    assert_eq!(conn.cmd("CLUSTER GROUPS SIZES x").text(), "ERR invalid cursor");
 }
 
 #[test]
