@@ -7,9 +7,13 @@ use crate::observe::info::bytes_to_human;
 use crate::slots::{Ranges, SLOTS};
 use crate::tier::LIVE_PERCENT;
 
-/// The share of a full target's limit that one transfer brings. The target cannot evict those keys until the
-/// transfer ends, so it evicts that much of its own.
-const TRANSFER_PERCENT: u64 = 3;
+/// The transfers that a group's moves share when their targets are full. With only save points, each transfer makes all
+/// members of both groups save. But a target cannot evict arriving keys, so a large transfer costs it warmer ones.
+const TRANSFERS_PER_GROUP: usize = 4;
+/// The share of a full target's limit that a transfer may always bring.
+const SMALL_TRANSFER_PERCENT: u64 = 3;
+/// The most of a target's evictable data that a larger transfer displaces.
+const MAX_DISPLACED_PERCENT: u64 = 50;
 
 /// A primary's memory, in bytes. An SSD tier counts as further memory.
 #[derive(Clone, Copy, Default)]
@@ -48,9 +52,22 @@ impl Memory {
         }
     }
 
-    /// Returns the most that one transfer to this primary should bring.
+    fn room(&self) -> u64 {
+        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.used))
+    }
+
+    /// Returns what one transfer can bring at hardly any cost to this primary's own keys.
     fn transfer_bytes(&self) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.used).max(limit / 100 * TRANSFER_PERCENT))
+        self.room().max(self.limit.unwrap_or(0) / 100 * SMALL_TRANSFER_PERCENT)
+    }
+
+    /// Returns the part of `bytes`, out of the data of `owner`, that this primary's policy may evict.
+    fn evictable(&self, bytes: u64, owner: &View) -> u64 {
+        match self.eviction {
+            Eviction::None => 0,
+            Eviction::Expiring => share(bytes, owner.expiring_keys, owner.keys),
+            Eviction::All => bytes,
+        }
     }
 }
 
@@ -93,13 +110,23 @@ impl Weights {
         slots.iter().map(|slot| self.of_slot(slot)).sum()
     }
 
-    /// Returns the first of `slots` that make one transfer to `target`. They include at least one with keys.
-    pub(super) fn next_transfer(&self, slots: &Ranges, target: &Memory) -> Ranges {
+    /// Returns the bytes that each transfer of `planned` must reach for its groups to keep to [`TRANSFERS_PER_GROUP`].
+    pub(super) fn portion(&self, planned: &Move, moves: &[Move]) -> u64 {
+        let moves_of = |group: usize| moves.iter().filter(|it| it.from == group || it.to == group).count();
+        let transfers = TRANSFERS_PER_GROUP / moves_of(planned.from).max(moves_of(planned.to));
+        self.of(&planned.slots).div_ceil(transfers.max(1) as u64)
+    }
+
+    /// Returns the first of `slots` that make one transfer to `target`. They include at least one with keys, and
+    /// `portion` bytes if the target can make room for that.
+    pub(super) fn next_transfer(&self, slots: &Ranges, target: &View, portion: u64) -> Ranges {
+        let memory = &target.memory;
+        let most = memory.room().saturating_add(memory.evictable(memory.data, target) / 100 * MAX_DISPLACED_PERCENT);
         let mut bytes = 0;
         let end = slots.iter().find(|slot| {
             let (before, weight) = (bytes, self.of_slot(*slot));
             bytes += weight;
-            before > 0 && weight > 0 && bytes > target.transfer_bytes()
+            before > 0 && weight > 0 && bytes > memory.transfer_bytes() && (before >= portion || bytes > most)
         });
         slots.within(&(0..end.unwrap_or(SLOTS)))
     }
@@ -107,16 +134,11 @@ impl Weights {
     /// Describes a group's memory before and after the moves. The error is such a text for keys that cannot fit.
     pub(super) fn forecast(&self, groups: &[View], index: usize, moves: &[Move]) -> Result<String, String> {
         let View { name, memory, .. } = &groups[index];
-        let evictable = |bytes: u64, source: &View| match memory.eviction {
-            Eviction::None => 0,
-            Eviction::Expiring => share(bytes, source.expiring_keys, source.keys),
-            Eviction::All => bytes,
-        };
-        let (mut after, mut spare) = (memory.used, evictable(memory.data, &groups[index]));
+        let (mut after, mut spare) = (memory.used, memory.evictable(memory.data, &groups[index]));
         for Move { from, to, slots, .. } in moves.iter().filter(|it| !it.keeps_keys) {
             if *to == index {
                 after += self.of(slots);
-                spare += evictable(self.of(slots), &groups[*from]);
+                spare += memory.evictable(self.of(slots), &groups[*from]);
             } else if *from == index {
                 after = after.saturating_sub(self.of(slots));
             }

@@ -29,6 +29,8 @@ struct Task<'a> {
     weights: &'a Weights,
     /// The slots that the target lacks. A target without room gets them in several transfers.
     rest: Ranges,
+    /// The bytes that each of those transfers should reach.
+    portion: u64,
     stage: Stage,
     failures: u32,
     /// The epochs of both groups at the last failure.
@@ -63,6 +65,7 @@ pub(super) fn run<'a>(
         planned,
         weights,
         rest: planned.slots.clone(),
+        portion: weights.portion(planned, moves),
         stage: Stage::Due(Instant::now()),
         failures: 0,
         epochs: [0; 2],
@@ -140,7 +143,7 @@ impl Task<'_> {
     fn command(&self, target: &View) -> String {
         let (slots, option) = match self.planned.keeps_keys {
             true => (self.rest.clone(), " KEEPKEYS"),
-            false => (self.weights.next_transfer(&self.rest, &target.memory), ""),
+            false => (self.weights.next_transfer(&self.rest, target, self.portion), ""),
         };
         let ranges: Vec<_> = slots.pairs().iter().map(|(first, last)| format!("{first} {last}")).collect();
         format!("CLUSTER GROUPS MOVE {} {}{option}", target.own.id, ranges.join(" "))

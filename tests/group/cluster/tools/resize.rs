@@ -1,6 +1,6 @@
 //! `basalt add-group`, `remove-group` and `rebalance`.
 
-use super::{PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
+use super::{PATIENT, SAVES, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
 use crate::common::{Rng, data_bytes, info_number, ok, slot_of, wait_until};
 use crate::support::{Cluster, key_in};
 
@@ -131,6 +131,18 @@ fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
     cluster[0].set_on_all("maxmemory", &data_bytes(&mut conn).to_string());
     assert_says(&run(&format!("remove-group g1 {}", cluster[0][0].address)), "so it will evict about");
     hot.iter().for_each(|key| assert_eq!(conn.ok(&format!("EXISTS {key}")).int(), 1, "{key}"));
+}
+
+#[test]
+fn draining_a_full_cache_takes_few_saves() {
+    let cluster = Cluster::start(2, &[PATIENT, SAVES, ("maxmemory-policy", "allkeys-lru")]);
+    (0..2).for_each(|group| drop(fill(&cluster, group, 1500)));
+    cluster[0].set_on_all("maxmemory", &data_bytes(&mut cluster.conn(0)).to_string());
+    let saves = |node: usize| info_number(&mut cluster[node / 3][node % 3].conn(), "rdb_saves");
+    let before: Vec<u64> = (0..6).map(saves).collect();
+    assert_says(&run(&format!("remove-group --linger 0 g1 {}", cluster[0][0].address)), "so it will evict about");
+    let taken: Vec<u64> = (0..6).map(|node| saves(node) - before[node]).collect();
+    assert!(taken.iter().all(|count| *count <= 5), "{taken:?}");
 }
 
 #[test]
