@@ -64,6 +64,8 @@ class Cluster:
 class GroupCluster(Cluster):
     def __init__(self, stack: ExitStack, program: Program, count: int, spares: int = 0) -> None:
         self.program = program
+        usage = subprocess.run([program.path, "remove-group", "--help"], capture_output=True, text=True, check=False)
+        self.no_linger = ["--linger", "0"] if "--linger" in usage.stdout else []
         nets = range(1, count + spares + 1)
         self.shards = [stack.enter_context(group(program, net, "--cluster-enabled", "yes")) for net in nets]
         run_tool(program, "create-cluster", *(f"{host}:{PORT}" for shard in self.shards[:count] for host in shard.hosts))
@@ -76,7 +78,7 @@ class GroupCluster(Cluster):
 
     def shrink(self) -> None:
         name = info(self.shards[-1].hosts[0])["group_name"]
-        run_tool(self.program, "remove-group", "--linger", "0", name, self.contact())
+        run_tool(self.program, "remove-group", *self.no_linger, name, self.contact())
 
 
 class ValkeyCluster(Cluster):

@@ -18,6 +18,8 @@ pub(crate) struct ClusterStatus {
     /// Whether a cluster expects this group to serve, although the group is in none.
     pub is_missed: bool,
     pub groups: Vec<GroupRow>,
+    /// The names of the groups that have left.
+    pub left: Vec<String>,
     /// Why the own group's last transfer has failed, or empty.
     pub last_failure: String,
     pub transfers: TransferStats,
@@ -99,6 +101,7 @@ impl ClusterStatus {
         field("groups_problem", &without_separators(&self.problem));
         field("groups_share_users", &u8::from(self.shares_users));
         field("groups_miss_this_group", &u8::from(self.is_missed));
+        field("groups_left", &self.left.join(";"));
         field("groups", &self.groups.len());
         field("groups_down", &self.groups.iter().filter(|group| group.state != "ok").count());
         let owned: usize = self.groups.iter().map(|group| group.slots.len()).sum();

@@ -133,22 +133,13 @@ pub(super) fn rebalance(matches: &ArgMatches) -> io::Result<()> {
 
 pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
     let mut tool = Tool::of(matches)?;
-    let (seed, name) = (tool.cluster_node(matches)?, matches.get_one::<String>("name").map_or("", String::as_str));
-    let leaver = tool.retry(|nodes| find_leaver(nodes, &seed, name))?;
-    let groups = tool.await_transfers(&[leaver])?;
-    let [leaver, others @ ..] = &groups[..] else { return Ok(()) };
-    if others.is_empty() {
-        return Err(refusal(format!("Group '{name}' is the only group of its cluster")));
-    }
-    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
-    writeln!(io::stdout(), "Plan: drain and remove group '{name}'")?;
-    tool.carry_out(&groups, &admission, &Layout::of(&groups).drain(0))?;
+    let (address, name) = (address(matches, "node")?, matches.get_one::<String>("name").map_or("", String::as_str));
+    let others = match tool.retry(|nodes| groups_left_by(nodes, &address, name))? {
+        Some(others) => others,
+        None => drain_and_leave(&mut tool, matches, name)?,
+    };
     if !tool.is_dry_run {
-        tool.retry(|nodes| match nodes.refresh(leaver)? {
-            primary if primary.is_in_cluster() => nodes.change(&primary, "CLUSTER GROUPS LEAVE"),
-            _ => Ok(()),
-        })?;
-        transfers::await_agreement(&mut tool.nodes, others, tool.wait)?;
+        transfers::await_agreement(&mut tool.nodes, &others, tool.wait)?;
         let seconds = matches.get_one::<u16>("linger").copied().unwrap_or_default();
         if seconds > 0 {
             writeln!(io::stdout(), "The removal is complete. Clients get {seconds} seconds to reload the slots")?;
@@ -156,6 +147,40 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
         std::thread::sleep(Duration::from_secs(seconds.into()));
     }
     tool.conclude(&format!("Group '{name}' has left the cluster. Its members can be stopped"))
+}
+
+/// Returns the cluster's groups if the group `name` has already left it, as after an interrupted `--linger`.
+fn groups_left_by(nodes: &mut Nodes, address: &str, name: &str) -> io::Result<Option<Vec<View>>> {
+    let node = nodes.view(address)?;
+    let contact = match node.rows.first() {
+        _ if node.rows.iter().any(|row| row.name == name) => return Ok(None),
+        _ if node.is_in_cluster() && node.left.iter().any(|left| left == name) => node.clone(),
+        Some(row) if node.standing == "left" && node.name == name => nodes.primary_of(row)?,
+        _ => return Ok(None),
+    };
+    // The node may have missed the group's return, so the primaries must confirm that it is gone.
+    Ok(Some(nodes.survey(&[contact])?).filter(|groups| groups.iter().all(|group| group.name != name)))
+}
+
+/// Returns the groups that remain.
+fn drain_and_leave(tool: &mut Tool, matches: &ArgMatches, name: &str) -> io::Result<Vec<View>> {
+    let seed = tool.cluster_node(matches)?;
+    let leaver = tool.retry(|nodes| find_leaver(nodes, &seed, name))?;
+    let mut groups = tool.await_transfers(&[leaver])?;
+    if groups.len() < 2 {
+        return Err(refusal(format!("Group '{name}' is the only group of its cluster")));
+    }
+    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
+    writeln!(io::stdout(), "Plan: drain and remove group '{name}'")?;
+    tool.carry_out(&groups, &admission, &Layout::of(&groups).drain(0))?;
+    let leaver = groups.remove(0);
+    if !tool.is_dry_run {
+        tool.retry(|nodes| match nodes.refresh(&leaver)? {
+            primary if primary.is_in_cluster() => nodes.change(&primary, "CLUSTER GROUPS LEAVE"),
+            _ => Ok(()),
+        })?;
+    }
+    Ok(groups)
 }
 
 /// Returns the view of the primary of the group with this name or ID.

@@ -30,6 +30,8 @@ pub(in crate::admin) struct View {
     /// The own group's row, which is empty after it has left.
     pub own: Row,
     pub rows: Vec<Row>,
+    /// The names of the groups that have left. Older nodes list none.
+    pub left: Vec<String>,
     pub copied_slots: usize,
     /// The progress of a running save.
     pub saved_keys: u64,
@@ -115,6 +117,7 @@ impl View {
             standing: text("cluster_groups_state"),
             cluster_problem: text("cluster_groups_problem"),
             shares_users: text("cluster_groups_share_users") == "1",
+            left: text("cluster_groups_left").split_terminator(';').map(Into::into).collect(),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
             saved_keys: info.number("current_save_keys_processed"),
             last_error: text("cluster_transfer_last_error"),

@@ -16,6 +16,7 @@ impl GroupCluster {
         let is_down = !self.outline.as_ref().is_some_and(|outline| outline.is_serving);
         let mut groups: Vec<GroupRow> = own.iter().map(|own| self.row(own, is_down)).chain(others).collect();
         groups.sort_by(|a, b| a.name.cmp(&b.name));
+        let left = self.directory.summaries().filter(|it| it.assignment.has_left);
         ClusterStatus {
             id: self.cluster_id(),
             state: self.state(),
@@ -23,6 +24,7 @@ impl GroupCluster {
             shares_users: self.settings.shares_users,
             is_missed: self.predecessor().is_some(),
             groups,
+            left: left.map(|it| it.name.clone()).collect(),
             last_failure: self.assignment().failure.as_str().to_owned(),
             transfers: self.stats,
             copied_slots: 0,

@@ -62,7 +62,9 @@ fn a_group_comes_and_goes_through_interruptions_and_failovers() {
     hold(&cluster, 2, false);
     assert_says(&tool.finish(0), "will be repeated");
     assert_says(&run(&create_line(&cluster, "")), "Group 'g2' has left");
-    assert_fails(&remove, "has no group 'g2'");
+    assert_says(&run(&remove), "Its members can be stopped");
+    run(&format!("remove-group --linger 0 g2 {}", cluster[2][cluster[2].primary()].address));
+    assert_fails(&remove.replace("g2", "g3"), "has no group 'g3'");
     assert_eq!((cluster.info(1).number("cluster_groups"), cluster.conn(2).cmd("DBSIZE").int()), (2, 0));
     assert!(!cluster.conn(2).ok("INFO keyspace").text().contains("db0"));
     assert_eq!([0, 1].map(|group| cluster.field(group, "ranges")), ["0-8191", "8192-16383"]);
