@@ -15,6 +15,7 @@ use crate::slots::Ranges;
 
 /// How often a transfer may fail without a failover in between. Each attempt may copy all keys again.
 const MAX_FAILURES: u32 = 3;
+/// The delay grows by this with each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 enum Stage {
@@ -153,7 +154,7 @@ impl Task<'_> {
         let (source, target) = (&groups[self.planned.from], &groups[self.planned.to]);
         let epochs = [source.own.epoch, target.own.epoch];
         self.failures = if epochs == self.epochs { self.failures + 1 } else { 1 };
-        (self.epochs, self.stage) = (epochs, Stage::Due(Instant::now() + RETRY_DELAY));
+        (self.epochs, self.stage) = (epochs, Stage::Due(Instant::now() + RETRY_DELAY * self.failures));
         let what = format!("The transfer from '{}' to '{}' has failed", source.name, target.name);
         if reason.contains(CANCELLED) {
             return Err(refusal(format!("{what}: {reason}")));
@@ -196,7 +197,13 @@ pub(super) fn await_agreement(nodes: &mut Nodes, known: &[View], wait: Duration)
         progress.advance(mark(&groups));
         groups.iter().try_for_each(check_idle)?;
         for member in groups.iter().flat_map(|group| &group.members).filter(|member| member.is_caught_up) {
-            let rows = nodes.view(&member.address).map_err(|error| io::Error::other(error.to_string()))?.rows;
+            let rows = match nodes.view(&member.address) {
+                // A member that has just been removed is missing from the next survey.
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    return Err(io::Error::other(error.to_string()));
+                }
+                view => view?.rows,
+            };
             let is_known = |it: &View| rows.iter().any(|row| row.id == it.own.id && row.serial == it.own.serial);
             if rows.len() != groups.len() || !groups.iter().all(is_known) {
                 return Err(io::Error::other(format!("{} does not know all changes yet", member.address)));

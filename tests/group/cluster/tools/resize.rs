@@ -113,6 +113,15 @@ fn a_cancellation_a_full_target_and_a_dead_group_are_explained() {
     assert_eq!(cluster.field(0, "slots"), "8192");
 }
 
+#[test]
+fn a_member_that_denies_the_tool_ends_it_without_a_wait() {
+    let cluster = Cluster::start(2, &[PATIENT, ("group-replicate-acl", "no")]);
+    let primary = cluster[0].settle();
+    cluster[0][(primary + 1) % 3].conn().ok("ACL SETUSER default -info");
+    let output = Tool::start(&format!("remove-group g1 {}", cluster[0][primary].address)).finish(1);
+    assert!(output.contains("NOPERM") && !output.contains("No progress"), "{output}");
+}
+
 /// Writes values of 4000 bytes to a group's own slots.
 fn fill(cluster: &Cluster, group: usize, count: usize) -> Vec<String> {
     let (mut conn, mut rng, slots) = (cluster.conn(group), Rng::new(1), cluster.share(group));
