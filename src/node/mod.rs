@@ -159,7 +159,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let users = Arc::new(of_group.map_or(declared, |list| users_of_group(list, &config, &commands)));
     let ports = OpenPorts::open(&config)?;
     let cluster = ClusterSide::open(&mut config, shards)?;
-    let group_cluster = GroupClusterSide::open(&mut config, shards)?;
+    let group_cluster = GroupClusterSide::open(&config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let topology = topology.or_else(|| Some(group_cluster.as_ref()?.topology()));
     let id = random_hex();

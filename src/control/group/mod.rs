@@ -113,6 +113,10 @@ impl GroupSide {
         if configured != config.imports_from {
             info!("Group: 'replicaof' is ignored, because the group chooses the primary.");
         }
+        if config.cluster_enabled {
+            // Members compare this setting, from their first beacon on.
+            config.databases = config.cluster_databases;
+        }
         let mut machine = Group::new(settings(config, &line), saved, random_u64(), clock::lease_ms());
         let loss_keeper = LossKeeper::start(committed, machine.losses()).map_err(state_file::unusable_bounds)?;
         if machine.is_member() && !machine.addresses().iter().all(|address| line.addresses.iter().any(|a| a == address))

@@ -94,12 +94,11 @@ fn ok() -> Result<Out, Error> {
 }
 
 impl GroupClusterSide {
-    /// Reads the saved routes, and adjusts `config` for cluster mode. The error is a message for the operator.
-    pub(crate) fn open(config: &mut Config, shards: usize) -> Result<Option<Box<GroupClusterSide>>, String> {
+    /// Reads the saved routes. The error is a message for the operator.
+    pub(crate) fn open(config: &Config, shards: usize) -> Result<Option<Box<GroupClusterSide>>, String> {
         if !config.is_in_group_cluster() {
             return Ok(None);
         }
-        config.databases = config.cluster_databases;
         let (file, saved) = NodesFile::open(FILE_NAME.as_ref(), "This node keeps the routes in memory")?;
         let cores = shard_endpoints(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
         let machine = GroupCluster::new(
