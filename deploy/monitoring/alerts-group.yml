@@ -25,7 +25,7 @@ groups:
         annotations: {summary: "{{ $labels.instance }} cannot reach {{ $labels.member }} of {{ $labels.group_name }}"}
       - alert: BasaltGroupMemberNotCaughtUp
         expr: (basalt_group_member_caught_up and basalt_group_member_up == 1 and on (job, instance) basalt_group_is_primary == 1) == 0
-        for: 10m
+        for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} reaches {{ $labels.member }} of {{ $labels.group_name }}, which has not caught up"}
       - alert: BasaltGroupCommitsSlowly
@@ -38,9 +38,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} lacks over 8 MB of the committed writes of {{ $labels.group_name }}"}
-      # A rolling restart of five members can take five hand-overs.
+      # A rolling restart of five members can take five hand-overs. A member without its files starts at epoch 0.
       - alert: BasaltGroupFailsOverOften
-        expr: changes(basalt_group_epoch[1h]) > 5
+        expr: changes((basalt_group_epoch > 0)[1h:15s]) > 5
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has seen over 5 failovers of {{ $labels.group_name }} in an hour"}
@@ -56,7 +56,9 @@ groups:
         annotations: {summary: "{{ $labels.instance }} still runs after its removal from {{ $labels.group_name }}"}
       # Problems that no other rule covers, such as a full disk, or settings or clocks that differ.
       - alert: BasaltGroupProblem
-        expr: (basalt_group_has_problem and basalt_group_voters_up == basalt_group_members) > 0
+        expr: >-
+          basalt_group_has_problem > 0 and basalt_group_voters_up == basalt_group_members
+          unless on (job, instance) basalt_group_state{state="removed"} == 1
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has a problem in {{ $labels.group_name }}; see GROUP STATUS"}

@@ -1,3 +1,5 @@
+# Routine procedures fire no alert if each load or copy of the data ends within 15 minutes. For longer ones, raise
+# every `for: 15m` here and in alerts-group.yml.
 groups:
   - name: basalt
     rules:
@@ -16,8 +18,9 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} uses over 90 % of core {{ $labels.core }}"}
+      # The commands of monitoring and maintenance would dominate a quiet node.
       - alert: BasaltSlowCommands
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|cluster.info|latency.*|slowlog.*|memory.prefixes"}[5m]))) > 0.01
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|save|client.list|memory.prefixes|(cluster|config|group|hotkeys|latency|slowlog).*"}[5m]))) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} takes over 10 ms for 1 % of its commands"}
@@ -54,10 +57,28 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} rejects connections"}
       - alert: BasaltRefusesCommands
-        expr: rate(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|READONLY|NOQUORUM|CLUSTERDOWN|BUSY|LOADING"}[1m]) > 0
+        expr: rate(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|READONLY|NOQUORUM|CLUSTERDOWN|BUSY"}[1m]) > 0
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} refuses commands with {{ $labels.err }}"}
+      # Probes, Sentinels, replicas and consoles also get LOADING, so only the commands of applications count.
+      - alert: BasaltRefusesWhileLoading
+        expr: >-
+          sum without (cmd) (rate(redis_commands_rejected_calls_total{cmd!~"ping|p?sync|(client|cluster|hotkeys|memory).*"}[1m])) > 0
+          and redis_loading_dump_file == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} refuses the commands of applications while it loads"}
+      - record: basalt:loading_or_copying
+        expr: max without (master_host, master_port) (redis_loading_dump_file or redis_master_sync_in_progress)
+      # The range bridges the pauses of a copy that keeps failing.
+      - alert: BasaltLoadsTooLong
+        expr: >-
+          max_over_time(basalt:loading_or_copying[5m]) == 1
+          and on (job, instance) (redis_loading_dump_file == 1 or redis_master_link_up == 0)
+        for: 15m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not finish loading or copying its data"}
       - alert: BasaltClosesClients
         expr: increase(redis_evicted_clients_total[5m]) + increase(redis_client_output_buffer_limit_disconnections_total[5m]) + increase(redis_client_query_buffer_limit_disconnections_total[5m]) > 0
         for: 1m
@@ -90,15 +111,27 @@ groups:
         annotations: {summary: "{{ $labels.instance }} gets writes faster than its replication thread takes them"}
       # alerts-group.yml covers members, except those that still copy a primary outside their group.
       - alert: BasaltReplicaDisconnected
-        expr: (redis_master_link_up{master_host!="?"} unless on (job, instance) basalt_group_state{state="forming"} == 0) == 0
+        expr: (redis_master_link_up{master_host!="?"} unless on (job, instance) (basalt_group_state{state="forming"} == 0 or basalt:loading_or_copying == 1)) == 0
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no link to its primary, or is still catching up"}
+      # redis_connected_slaves also counts backups, which announce no port.
+      - record: basalt:replicas
+        expr: count without (slave_ip, slave_port, slave_state) (redis_connected_slave_lag_seconds{slave_port!="0"}) or 0 * redis_connected_slaves
+      # A primary expects its replicas back for an hour after a disconnection, or until CONFIG RESETSTAT. The counter
+      # omits the members of a group.
+      - record: basalt:replicas_expected
+        expr: >-
+          last_over_time(basalt:replicas_expected[5m]) > basalt:replicas
+          and basalt_replica_disconnections_total > 0
+          and changes(basalt_replica_disconnections_total[1h]) > 0
+          and on (job, instance) redis_instance_info{role="master"}
+          or basalt:replicas
       - alert: BasaltReplicaLost
-        expr: (max_over_time(redis_connected_slaves[1h]) - redis_connected_slaves and on (job, instance) redis_instance_info{role="master"}) > 0
-        for: 5m
+        expr: basalt:replicas_expected - basalt:replicas > 0
+        for: 15m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has fewer replicas than within the last hour"}
+        annotations: {summary: "{{ $labels.instance }} has lost a replica; if that was planned, send it CONFIG RESETSTAT"}
       - alert: BasaltReplicaLags
         expr: redis_connected_slave_lag_seconds{slave_state="online"} > 10
         for: 2m

@@ -30,6 +30,7 @@ tests:
       - {series: 'basalt_group_state{instance="new", state="forming"}', values: 1x40}
       - {series: 'basalt_group_state{instance="old", state="removed"}', values: 1x40}
       - {series: 'basalt_group_epoch{instance="rolling"}', values: 1+1x5 6x34}
+      - {series: 'basalt_group_epoch{instance="rolling-without-files"}', values: 1 2 0 2+1x4 6x32}
       - {series: 'basalt_group_epoch{instance="flapping"}', values: 1+1x6 7x33}
     promql_expr_test:
       - expr: *firing

@@ -1,6 +1,7 @@
 //! Checks that the documents match the code. Their tables, between marker comments, are generated here, and a document
 //! that differs fails its test. `env BASALT_WRITE_DOCS=1 cargo test --test docs` regenerates the tables.
 
+mod alerts;
 mod commands;
 mod layers;
 mod limits;
