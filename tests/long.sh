@@ -13,6 +13,7 @@
 #   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   libraries   Real client libraries and HAProxy through failovers, on a release build. See tests/clients/README.md.
+#   alerts      Each alert fires on its fault, and none during the manual's routine procedures. Needs promtool.
 #   epoll       The suites that start a server, with the epoll driver.
 #   kernels     The release build in an emulated machine, on each kernel image in BASALT_KERNELS or else in /boot.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
@@ -24,7 +25,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients libraries epoll kernels asan miri)
+all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients libraries alerts epoll kernels asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -146,6 +147,16 @@ check_libraries() {
     step "libraries: defaults" "${suite[@]}"
     step "libraries: TLS and a user" "${suite[@]}" --secure
     step "libraries: series" "${suite[@]}" --events transfer,series --clients redis-py,glide-py,redis-cli,memtier,celery,sidekiq
+}
+
+check_alerts() {
+    if ! command -v promtool >/dev/null; then
+        summary+=("$(printf '%-28s %s' alerts "skipped: needs promtool, from Prometheus")")
+        return
+    fi
+    step "alerts: faults" promtool test rules tests/deploy/*-alerts.yml
+    step "alerts: build" cargo build --release
+    step "alerts: routine procedures" tests/deploy/test_routine_alerts.py "${CARGO_TARGET_DIR:-target}/release/basalt"
 }
 
 # Usage: suite_steps NAME [VARIABLE=VALUE...]

@@ -120,6 +120,8 @@ jobs:
         run: sudo apt-get install -y --no-install-recommends qemu-system-x86 busybox-static && sudo chmod a+r /boot/vmlinuz-*
       - if: matrix.check == 'libraries'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - if: matrix.check == 'alerts'
+        run: sudo apt-get install -y --no-install-recommends prometheus
       - if: matrix.check == 'miri'
         run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
       - run: tests/long.sh ${{ matrix.check }}
