@@ -153,9 +153,18 @@ impl Config {
     /// Returns whether only a password keeps other machines out: protected mode is off, and a port that asks for no
     /// certificate listens on more than loopback.
     pub(crate) fn admits_other_machines(&self) -> bool {
-        let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let has_open_port = self.port != 0 || (self.tls_port != 0 && self.tls_auth_clients != TlsAuthClients::Yes);
-        !self.protected_mode && has_open_port && !self.bind.iter().all(|address| is_local(&address.host))
+        !self.protected_mode && has_open_port && !self.binds_only_loopback()
+    }
+
+    /// Returns whether other machines can use the cluster bus without a certificate.
+    pub(crate) fn has_open_bus(&self) -> bool {
+        self.cluster_enabled && self.group.is_none() && !self.tls_cluster && !self.binds_only_loopback()
+    }
+
+    fn binds_only_loopback(&self) -> bool {
+        let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        self.bind.iter().all(|address| is_local(&address.host))
     }
 
     /// Returns whether `permission` allows a client that connects from `origin`.

@@ -400,6 +400,12 @@ fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String
     let users = acl::file::load(Compiler { commands, config })
         .map_err(|error| format!("Aborting startup because of ACL errors: {error}"))?;
     password_warnings(config, &users).iter().for_each(|warning| warn!("{warning}"));
+    if config.has_open_bus() {
+        warn!(
+            "The cluster bus has no password. Any host that reaches its port can pose as a node, take slots and obtain \
+             'masterauth'. Keep the port behind a firewall, or set 'tls-cluster yes'."
+        );
+    }
     acl::absent::warning(users.values()).iter().for_each(|warning| warn!("{warning}"));
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
