@@ -1,7 +1,7 @@
 //! Instance addresses and the host name cache: how configured or reported hosts are compared and announced.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A host name or IP address, and a port. Port 0 means that the address is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,6 +10,7 @@ pub(crate) struct Address {
     pub port: u16,
 }
 
+const SENTINEL_PORT: u16 = 26379;
 /// The longest name that can be resolved.
 const MAX_HOST_NAME_BYTES: usize = 255;
 /// The maximum number of cached host names that no monitored instance uses. The limit is needed because nodes and other
@@ -27,6 +28,27 @@ impl Address {
     pub(crate) fn new(host: &str, port: u16) -> Address {
         Address { host: host.to_owned(), port }
     }
+}
+
+/// Parses the value of `sentinel peers`: `HOST[:PORT]`, separated by commas.
+pub(super) fn parse_peers(text: &str) -> Option<Vec<Address>> {
+    let parse = |text: &str| {
+        let address = match (text.parse::<SocketAddr>(), text.split_once(':')) {
+            (Ok(socket), _) => Address::new(&socket.ip().to_string(), socket.port()),
+            (_, Some((host, port))) if text.parse::<IpAddr>().is_err() => Address::new(host, port.parse().ok()?),
+            _ => Address::new(text, SENTINEL_PORT),
+        };
+        (is_host(&address.host) && address.port != 0).then_some(address)
+    };
+    if text.is_empty() { Some(Vec::new()) } else { text.split(',').map(parse).collect() }
+}
+
+pub(super) fn format_peers(peers: &[Address]) -> String {
+    peers.iter().map(|peer| join_host_port(&peer.host, peer.port)).collect::<Vec<_>>().join(",")
+}
+
+fn join_host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Cache of resolved host names. A name that stops resolving keeps its last address, so failovers work without DNS.
@@ -104,8 +126,7 @@ impl HostNameCache {
 
     /// Returns the `host:port` name that identifies a replica at this address.
     pub(crate) fn host_port(&self, address: &Address) -> String {
-        let host = self.announced_host(address);
-        if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }
+        join_host_port(&self.announced_host(address), address.port)
     }
 }
 

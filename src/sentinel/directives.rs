@@ -2,9 +2,9 @@
 //! whenever the state changes.
 //!
 //! Files written by redis-sentinel and valkey-sentinel load unchanged. Both also load Basalt's files, except for
-//! `refused-after-milliseconds`.
+//! `refused-after-milliseconds` and `peers`.
 
-use super::address::Address;
+use super::address::{Address, format_peers, parse_peers};
 use super::group::{Group, Settings};
 use super::hello::{is_id, parse_epoch};
 use super::instance::{Instance, Kind};
@@ -18,6 +18,7 @@ const ID_LENGTH: usize = 40;
 /// Maximum length of a name or value. All of them have to fit in the configuration file.
 pub(super) const MAX_ARGUMENT_BYTES: usize = 1024;
 const NO_SUCH_GROUP: &str = "No such master with specified name.";
+const INVALID_PEERS_ERROR: &str = "peers takes HOST[:PORT],HOST[:PORT],... without blanks.";
 const INVALID_TIME_ERROR: &str = "negative or zero time parameter.";
 
 /// Whether the directive's first argument names a monitored group (a primary with its replicas).
@@ -28,7 +29,7 @@ pub(super) fn is_group_directive(name: &str) -> bool {
 /// Returns the pass in which a directive is loaded, whatever its position in the file: 0 for global settings, 1 for
 /// `monitor`, 2 for group settings. Later passes depend on earlier ones.
 fn load_pass(name: &str) -> u8 {
-    const GLOBAL: [&str; 10] = [
+    const GLOBAL: [&str; 11] = [
         "announce-ip",
         "announce-port",
         "deny-scripts-reconfig",
@@ -39,6 +40,7 @@ fn load_pass(name: &str) -> u8 {
         "resolve-hostnames",
         "announce-hostnames",
         "state-file",
+        "peers",
     ];
     if GLOBAL.iter().any(|global| global.eq_ignore_ascii_case(name)) {
         0
@@ -115,6 +117,7 @@ impl Sentinel {
                 self.deny_scripts_reconfig = yes_or_no(value).ok_or(wrong)?;
                 Ok(())
             }
+            ("peers", [_, _, ..]) => Err(INVALID_PEERS_ERROR.to_owned()),
             (_, [value]) => self.load_global(&name, value),
             (_, [group, values @ ..]) => self
                 .with_group(group, |sentinel, group| sentinel.load_for_group(group, &name, values))
@@ -134,6 +137,7 @@ impl Sentinel {
             }
             "sentinel-user" => self.identity.sentinel_user = non_empty(value),
             "sentinel-pass" => self.identity.sentinel_pass = non_empty(value),
+            "peers" => self.identity.peers = parse_peers(value).ok_or(INVALID_PEERS_ERROR)?,
             "resolve-hostnames" => self.names.resolve = flag()?,
             "announce-hostnames" => self.names.announce = flag()?,
             _ => return Err(unknown_directive_error()),
@@ -216,6 +220,7 @@ impl Sentinel {
             settings,
             config_epoch: 0,
             primary,
+            hints: Default::default(),
             replicas: Default::default(),
             sentinels: Default::default(),
             agreed_down_since: None,
@@ -231,7 +236,7 @@ impl Sentinel {
     /// Returns the persistent state as configuration lines, in the order in which redis-sentinel writes them.
     pub(crate) fn directives(&mut self) -> Vec<String> {
         let defaults = Periods::default();
-        let Identity { id, announce_ip, announce_port, sentinel_user, sentinel_pass, .. } = &self.identity;
+        let Identity { id, announce_ip, announce_port, sentinel_user, sentinel_pass, peers, .. } = &self.identity;
         let mut lines = vec![format!("myid {id}")];
         if !self.deny_scripts_reconfig {
             lines.push("deny-scripts-reconfig no".to_owned());
@@ -258,6 +263,9 @@ impl Sentinel {
         lines.extend(announce_port.map(|port| format!("announce-port {port}")));
         lines.extend(sentinel_user.as_ref().map(|user| format!("sentinel-user {}", quoted(user))));
         lines.extend(sentinel_pass.as_ref().map(|password| format!("sentinel-pass {}", quoted(password))));
+        if !peers.is_empty() {
+            lines.push(format!("peers {}", format_peers(peers)));
+        }
         lines.into_iter().map(|line| format!("sentinel {line}")).collect()
     }
 

@@ -530,6 +530,7 @@ impl Sentinel {
         );
         self.event(Level::Warning, "+switch-master", Some(&group.settings), message);
         self.replace_primary(group, address);
+        group.hints.note_switch(self.infos_requested);
         // Request INFO from the new primary, because its promotion has started a new replication history.
         self.request_info(&group.settings, &mut group.primary);
         group.failover = Failover { timeline: std::mem::take(&mut group.failover.timeline), ..Failover::default() };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::failover::Failover;
+use super::hints::Hints;
 use super::instance::Instance;
 
 /// The configured settings of a group.
@@ -38,6 +39,7 @@ pub(super) struct Group {
     /// The epoch of the failover that chose the current primary.
     pub config_epoch: u64,
     pub primary: Instance,
+    pub hints: Hints,
     /// The known replicas, keyed by `ip:port`.
     pub replicas: BTreeMap<String, Instance>,
     /// The other Sentinels, keyed by run ID.

@@ -1,5 +1,5 @@
 //! The hello message, with which Sentinels discover each other and announce the current primary. `monitor.rs` sends it,
-//! and `replies.rs` acts on it.
+//! and `peers.rs` and `hints.rs` act on it.
 //!
 //! The format is `ip,port,run id,epoch,group,primary ip,primary port,config epoch`. It is published on every node of
 //! the group and sent to every other Sentinel.

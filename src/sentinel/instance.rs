@@ -88,6 +88,7 @@ pub(super) struct Instance {
     pub reconf: Reconf,
 
     // Fields used only for Sentinels
+    /// When the Sentinel last sent a hello to this Sentinel's port, or 0.
     pub hello_ms: u64,
     pub opinion: Opinion,
 }
@@ -118,7 +119,7 @@ impl Instance {
             rebooted_ms: None,
             is_promoted: false,
             reconf: Reconf::No,
-            hello_ms: now_ms,
+            hello_ms: 0,
             opinion: Opinion { replied_ms: now_ms, ..Opinion::default() },
         }
     }

@@ -43,6 +43,10 @@ pub(crate) enum Pending {
     Hello {
         sent_ms: u64,
     },
+    /// GET-MASTER-ADDR-BY-NAME, which shows whether a candidate monitors the group.
+    CandidateGroup,
+    /// SENTINEL MYID.
+    CandidateId,
     /// IS-MASTER-DOWN-BY-ADDR.
     Opinion {
         group: String,
@@ -69,6 +73,11 @@ pub(crate) enum Owner {
     /// Another Sentinel. Its entry in each group is found by run ID.
     Sentinel {
         run_id: String,
+    },
+    /// An address at which a Sentinel of the group may be listening. It is dialled once.
+    Candidate {
+        group: String,
+        since_ms: u64,
     },
 }
 

@@ -11,6 +11,7 @@
 //! Invariants
 //! - Each epoch has at most one leader: a Sentinel votes once per epoch, and saves its vote before revealing it.
 //! - Every Sentinel adopts the primary with the highest configuration epoch.
+//! - A hello that arrives through a node is only a hint, which a Sentinel or the nodes must confirm.
 //! - Each step runs as soon as the event that enables it arrives, without waiting for a timer.
 //! - A name that stops resolving keeps its last address, so failovers work without DNS.
 //!
@@ -23,11 +24,13 @@ pub(crate) mod driver;
 mod failover;
 mod group;
 pub(crate) mod hello;
+mod hints;
 mod history;
 mod info;
 mod instance;
 pub(crate) mod link;
 mod monitor;
+mod peers;
 mod periods;
 mod planned;
 mod replies;
@@ -188,6 +191,8 @@ pub(crate) struct Identity {
     pub sentinel_pass: Option<String>,
     /// This Sentinel's own password. It is also sent to other Sentinels unless `sentinel_pass` is set.
     pub requirepass: Option<String>,
+    /// `sentinel peers`: the only addresses at which to look for other Sentinels. If empty, hints give the addresses.
+    pub peers: Vec<Address>,
 }
 
 /// The points in a failover at which SENTINEL SIMULATE-FAILURE makes this process crash.
@@ -257,6 +262,12 @@ impl Sentinel {
     /// Logs the ID and emits `+monitor` for each group. Call after loading the directives.
     pub(crate) fn start(&mut self) {
         info!("Sentinel ID is {}", self.identity.id);
+        if self.identity.peers.is_empty() {
+            warn!(
+                "Any client that may publish on a monitored node can pose as a Sentinel, and obtain the Sentinels' \
+                 password. To prevent that, list the Sentinels: 'sentinel peers HOST:PORT,HOST:PORT,...'."
+            );
+        }
         let monitored: Vec<(String, String)> = self
             .groups
             .values()
@@ -317,7 +328,7 @@ impl Sentinel {
             Event::Woken => self.clock.wake_ms = now_ms + MAX_SLEEP_MS,
         }
         match owner {
-            Some(Owner::Primary { group } | Owner::Replica { group, .. }) => {
+            Some(Owner::Primary { group } | Owner::Replica { group, .. } | Owner::Candidate { group, .. }) => {
                 self.with_group(&group, Sentinel::monitor_group);
                 self.schedule_scripts();
             }
@@ -341,6 +352,7 @@ impl Sentinel {
     /// Runs all work that the passage of time or the last event may have made due.
     pub(crate) fn run_due_work(&mut self) {
         self.unsaved |= self.save_again_ms.is_some_and(|at_ms| self.clock.is_due(at_ms));
+        self.expire_candidates();
         self.names.trim(self.links.values().map(|link| link.address.host.as_str()));
         if let Some(since) = self.tilt_since
             && self.clock.is_due(since + self.periods.tilt_period_ms)

@@ -213,7 +213,9 @@ impl Sentinel {
                 ConnectionKind::Hellos => self.actions.push(send(id, line, &words)),
             }
         }
-        if line == ConnectionKind::Commands {
+        if let Owner::Candidate { group, .. } = &owner {
+            self.with_group(group, |machine, group| machine.question_candidate(group, id));
+        } else if line == ConnectionKind::Commands {
             let word = self.settings_of(&owner).map_or("PING", |settings| settings.command_name("PING")).to_owned();
             self.ping(id, &word);
             if matches!(owner, Owner::Sentinel { .. }) {
@@ -228,7 +230,7 @@ impl Sentinel {
             Owner::Primary { group } | Owner::Replica { group, .. } => {
                 self.groups.get(group).map(|group| &group.settings)
             }
-            Owner::Sentinel { .. } => None,
+            Owner::Sentinel { .. } | Owner::Candidate { .. } => None,
         }
     }
 
@@ -347,7 +349,7 @@ impl Sentinel {
     }
 
     /// Sends a hello message, with this Sentinel's identity and the current primary, on the given links.
-    fn send_hello(&mut self, group: &Group, listeners: &[LinkId]) {
+    pub(super) fn send_hello(&mut self, group: &Group, listeners: &[LinkId]) {
         let current = &group.current_primary().address;
         let mut hello = Hello {
             sentinel: Address::new("", self.identity.announce_port.unwrap_or(self.identity.port)),
@@ -358,12 +360,16 @@ impl Sentinel {
             config_epoch: group.config_epoch,
         };
         for id in listeners {
+            let Some(link) = self.links.get(id) else { continue };
+            let publish = match link.owner {
+                Owner::Primary { .. } | Owner::Replica { .. } => group.settings.command_name("PUBLISH"),
+                Owner::Sentinel { .. } | Owner::Candidate { .. } => "PUBLISH",
+            };
             // Announce the local address of this link, which the recipient can reach.
-            let own_ip = self.links.get(id).and_then(|link| link.own_ip.as_ref());
-            if let Some(host) = self.identity.announce_ip.as_ref().or(own_ip) {
+            if let Some(host) = self.identity.announce_ip.as_ref().or(link.own_ip.as_ref()) {
                 hello.sentinel.host.clone_from(host);
                 let asked = Pending::Hello { sent_ms: self.clock.now_ms };
-                self.request(*id, &[group.settings.command_name("PUBLISH"), CHANNEL, &hello.text()], asked);
+                self.request(*id, &[publish, CHANNEL, &hello.text()], asked);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Handles replies and messages from nodes and other Sentinels: ping replies, INFO and hello messages.
 //!
-//! Discovers replicas and Sentinels, adopts newer configurations, and repoints nodes that have the wrong role or
-//! primary (`+convert-to-slave`, `+fix-slave-config`).
+//! Discovers replicas, and repoints nodes that have the wrong role or primary (`+convert-to-slave`,
+//! `+fix-slave-config`).
 
 use super::address::Address;
 use super::failover::Stage;
@@ -22,10 +22,9 @@ const HELLO_PERIODS_BEFORE_DEMOTION: u64 = 4;
 /// node's CONFIG REWRITE.
 const RECONFIGURATION_TURN_MS: u64 = 2000;
 
-/// The maximum number of replicas, and of Sentinels, per group. Both limits exceed any real deployment, and bound the
-/// state that forged reports can create.
+/// The maximum number of replicas per group. It exceeds any real deployment, and bounds the state that forged reports
+/// can create.
 pub(super) const MAX_REPLICAS: usize = 1000;
-const MAX_SENTINELS: usize = 100;
 
 /// Whether a reply may require further work. Most replies only confirm that an instance is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +62,8 @@ impl Sentinel {
                     self.on_info(id, &owner, number, &String::from_utf8_lossy(text));
                 }
             }
+            Pending::CandidateGroup => self.on_candidate_group(id, reply),
+            Pending::CandidateId => self.on_candidate_id(id, reply),
             Pending::Priority => self.on_priority(&owner, reply),
             Pending::Opinion { group, sentinel } => {
                 self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, reply));
@@ -116,6 +117,7 @@ impl Sentinel {
                     let before = machine.store_info(group, None, number, text);
                     machine.find_replicas(group);
                     machine.log_role_change(group, None, before);
+                    machine.check_hinted_primary(group);
                 });
             }
             Owner::Replica { group, name } => {
@@ -125,10 +127,12 @@ impl Sentinel {
                         machine.log_role_change(group, Some(name), before);
                         machine.note_refused_sync(group, name);
                         machine.check_replica(group, name);
+                        machine.check_hinted_primary(group);
                     }
                 });
             }
             Owner::Sentinel { .. } => link_mut(self, id).is_basalt = text.contains("\nbasalt_version:"),
+            Owner::Candidate { .. } => {}
         }
     }
 
@@ -306,7 +310,7 @@ impl Sentinel {
 
     /// Returns whether a majority of the Sentinels has confirmed the current primary by hello messages. Only messages
     /// received at least a quarter of a hello period after `since_ms` count.
-    fn is_primary_confirmed(&self, group: &Group, since_ms: u64) -> bool {
+    pub(super) fn is_primary_confirmed(&self, group: &Group, since_ms: u64) -> bool {
         let confirms = |sentinel: &&Instance| sentinel.hello_ms > since_ms + self.periods.publish_ms / 4;
         let voters = group.sentinels.len() + 1;
         group.sentinels.values().filter(confirms).count() + 1 > voters / 2 && !group.sentinels.is_empty()
@@ -405,134 +409,8 @@ impl Sentinel {
             && channel.text() == Some(CHANNEL)
             && let Some(hello) = Hello::parse(&byte_text::encode(message))
         {
-            self.on_hello(&hello);
+            self.with_group(&hello.group, |machine, group| machine.on_hint(group, &hello));
         }
-    }
-
-    /// Handles a hello message, which identifies its sender and the sender's current primary.
-    pub(super) fn on_hello(&mut self, hello: &Hello) {
-        if hello.run_id == self.identity.id {
-            // If this Sentinel's own address were listed under another ID, it would query itself and count its vote
-            // twice.
-            return self.forget_other_sentinels_at(&hello.sentinel, &hello.run_id);
-        }
-        if !self.names.is_allowed(&hello.primary.host) {
-            return;
-        }
-        if !self.is_plausible_epoch(hello.epoch.max(hello.config_epoch)) {
-            self.with_group(&hello.group, |machine, group| machine.advance_epoch_by_max_jump(group));
-            return;
-        }
-        let is_known = self.groups.get(&hello.group).map(|group| {
-            let same = |sentinel: &Instance| self.names.same_address(&sentinel.address, &hello.sentinel);
-            group.sentinels.get(&hello.run_id).is_some_and(same)
-        });
-        match is_known {
-            None => return, // this Sentinel does not monitor the group
-            Some(true) => {}
-            Some(false) => self.register_sentinel(hello),
-        }
-        self.with_group(&hello.group, |machine, group| {
-            machine.learn_epoch(group, hello.epoch.max(hello.config_epoch));
-            if hello.config_epoch > group.config_epoch {
-                machine.adopt_configuration(group, hello);
-            }
-            if let Some(sentinel) = group.sentinels.get_mut(&hello.run_id) {
-                sentinel.hello_ms = machine.clock.now_ms;
-            }
-        });
-    }
-
-    /// Registers a Sentinel that is new or has changed its address.
-    fn register_sentinel(&mut self, hello: &Hello) {
-        let (id, address) = (&hello.run_id, &hello.sentinel);
-        self.forget_other_sentinels_at(address, id);
-        let moved = self.groups.get(&hello.group).is_some_and(|group| group.sentinels.contains_key(id));
-        if moved {
-            return self.move_sentinel(hello);
-        }
-        if self.groups.get(&hello.group).is_some_and(|group| group.sentinels.len() >= MAX_SENTINELS) {
-            return;
-        }
-        let link = self.sentinel_link(id, address);
-        self.with_group(&hello.group, |machine, group| {
-            machine.add_sentinel(group, id, address, link);
-            machine.instance_event(Level::Notice, "+sentinel", group, &group.sentinels[id], "");
-        });
-        self.unsaved = true;
-    }
-
-    /// Removes all Sentinels at `address` whose ID is not `id`.
-    fn forget_other_sentinels_at(&mut self, address: &Address, id: &str) {
-        let mut all = Vec::new();
-        for group in self.groups.values() {
-            let is_gone =
-                |sentinel: &&Instance| sentinel.name != id && self.names.same_address(&sentinel.address, address);
-            all.extend(group.sentinels.values().filter(is_gone).map(|gone| (group.name.clone(), gone.name.clone())));
-        }
-        for (name, gone) in all {
-            self.with_group(&name, |machine, group| {
-                let Some(gone) = group.sentinels.remove(&gone) else { return };
-                machine.instance_event(Level::Notice, "+sentinel-invalid-addr", group, &gone, "");
-                machine.release_link(gone.link);
-                machine.unsaved = true;
-            });
-        }
-    }
-
-    pub(super) fn add_sentinel(&mut self, group: &mut Group, id: &str, address: &Address, link: LinkId) {
-        let mut sentinel = Instance::new(Kind::Sentinel, id.to_owned(), address.clone(), link, self.clock.now_ms);
-        sentinel.run_id = Some(id.to_owned());
-        group.sentinels.insert(id.to_owned(), sentinel);
-    }
-
-    /// Returns the link to another Sentinel. Reuses the link of another monitored group if one exists.
-    pub(super) fn sentinel_link(&mut self, id: &str, address: &Address) -> LinkId {
-        let known = self.groups.values().find_map(|group| group.sentinels.get(id)).map(|sentinel| sentinel.link);
-        if let Some((known, link)) = known.and_then(|known| Some((known, self.links.get_mut(&known)?))) {
-            link.users += 1;
-            return known;
-        }
-        self.new_link(Owner::Sentinel { run_id: id.to_owned() }, address)
-    }
-
-    /// Updates a Sentinel's address in all groups.
-    fn move_sentinel(&mut self, hello: &Hello) {
-        let Hello { sentinel: address, run_id, .. } = hello;
-        let mut link = None;
-        for group in self.groups.values_mut() {
-            if let Some(sentinel) = group.sentinels.get_mut(run_id) {
-                sentinel.address = address.clone();
-                link = Some(sentinel.link);
-            }
-        }
-        if let Some(id) = link {
-            self.disconnect(id);
-            if let Some(link) = self.links.get_mut(&id) {
-                link.address = address.clone();
-                link.retry_ms = self.clock.now_ms;
-            }
-        }
-        let more = format!(" ip {} port {} for {run_id}", address.host, address.port);
-        self.with_group(&hello.group, |machine, group| {
-            machine.instance_event(Level::Notice, "+sentinel-address-switch", group, &group.primary, &more);
-        });
-        self.unsaved = true;
-    }
-
-    /// Adopts the newer configuration from another Sentinel's hello message.
-    fn adopt_configuration(&mut self, group: &mut Group, hello: &Hello) {
-        group.config_epoch = hello.config_epoch;
-        self.unsaved = true;
-        if self.names.same_address(&group.current_primary().address, &hello.primary) {
-            return;
-        }
-        if let Some(sentinel) = group.sentinels.get(&hello.run_id) {
-            self.instance_event(Level::Warning, "+config-update-from", group, sentinel, "");
-        }
-        let old = group.current_primary().address.clone();
-        self.switch_primary(group, &hello.primary);
-        self.queue_client_reconfig_script(group, "observer", &old, &hello.primary);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runtime configuration of a Sentinel: `SENTINEL SET`, `CONFIG` and `DEBUG`.
 
+use super::address::format_peers;
 use super::commands::ReplyState;
 use super::directives::{MAX_ARGUMENT_BYTES, change_setting};
 use super::group::Group;
@@ -17,8 +18,8 @@ const SCRIPTS_DENIED: Error = Error::text(
      your Sentinel configuration",
 );
 
-/// The parameters of `SENTINEL CONFIG`, in the order in which Redis shows them.
-const GLOBAL_PARAMETERS: [&str; 7] = [
+/// The parameters of `SENTINEL CONFIG`, in the order in which Redis shows them. Only Basalt has `peers`.
+const GLOBAL_PARAMETERS: [&str; 8] = [
     "resolve-hostnames",
     "announce-hostnames",
     "announce-ip",
@@ -26,6 +27,7 @@ const GLOBAL_PARAMETERS: [&str; 7] = [
     "sentinel-user",
     "sentinel-pass",
     "loglevel",
+    "peers",
 ];
 
 fn words(args: &Args<'_>, from: usize) -> Vec<String> {
@@ -168,6 +170,7 @@ impl Sentinel {
             "announce-port" => identity.announce_port.unwrap_or(0).to_string(),
             "sentinel-user" => text(&identity.sentinel_user),
             "sentinel-pass" => text(&identity.sentinel_pass),
+            "peers" => format_peers(&identity.peers),
             _ => self.log_level.name().to_owned(),
         }
     }

@@ -70,6 +70,31 @@ fn hostile_clients_do_no_damage() {
     assert_eq!(sentinel.conn().cmd("SENTINEL MASTERS").items().len(), 1, "{}", sentinel.config_file());
 }
 
+#[test]
+fn an_application_cannot_pose_as_a_sentinel() {
+    let node = Node::start(OWN, &[]);
+    let stranger = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    stranger.set_nonblocking(true).expect("a socket option");
+    let port = stranger.local_addr().expect("an address").port();
+    let (peer, dials) = start_fake_node(Behaviour::HangsUp);
+    let lines = format!("sentinel monitor group 127.0.0.1 {} 2\nsentinel peers 127.0.0.1:{peer}", node.port);
+    let sentinel = Node::start_sentinel(OWN, &lines);
+    let publish = format!("PUBLISH __sentinel__:hello 127.0.0.1,{port},{ID},1,group,127.0.0.1,{port},1");
+    wait_until("the hello makes the Sentinel dial its listed peer", || {
+        node.conn().ok(&publish);
+        dials.load(Ordering::Relaxed) > 0
+    });
+
+    let mut application = sentinel.conn();
+    application.ok("ACL SETUSER app on >app &* +@all -@admin");
+    application.ok("AUTH app app");
+    let reply = application.cmd(&publish);
+    assert!(format!("{reply:?}").contains("NOPERM"), "{reply:?}");
+
+    assert_eq!((primary_port(&sentinel), number(&sentinel, "num-other-sentinels")), (node.port, 0));
+    assert!(stranger.accept().is_err(), "the stranger was dialled");
+}
+
 /// How a fake node treats a connection.
 #[derive(Clone, Copy, Debug)]
 enum Behaviour {

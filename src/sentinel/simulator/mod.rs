@@ -5,10 +5,12 @@
 //! on a primary that all nodes follow. That primary is then killed while a minority of the Sentinels is partitioned,
 //! and the majority must replace it.
 //!
-//! Clients write throughout. [`losses`] has the histories in which no acknowledged write may be lost.
+//! Clients write throughout. [`losses`] has the histories in which no acknowledged write may be lost, and
+//! [`false_hellos`] those in which an application poses as a Sentinel.
 //!
 //! `BASALT_SENTINEL_HISTORIES` (default 400) sets the number of histories. `BASALT_TEST_SEED` repeats one.
 
+mod false_hellos;
 mod losses;
 mod node;
 mod replication;
@@ -30,16 +32,19 @@ fn number(name: &str, default: u64) -> u64 {
 
 fn run(seed: u64) {
     let mut rng = Rng::new(seed);
-    let mut world = World::new(&mut rng);
+    run_faults(World::new(&mut rng), &mut rng);
+}
+
+fn run_faults(mut world: World, rng: &mut Rng) {
     world.nodes.iter_mut().for_each(|node| node.support = FailoverSupport::ALL[rng.below(FailoverSupport::ALL.len())]);
     // Let the Sentinels discover each other first.
-    world.run_until(3_000);
+    world.run_for(3_000);
     let mut at_ms = world.now_ms();
     let end_ms = at_ms + FAULT_PHASE_MS;
     while at_ms < end_ms {
         at_ms += rng.below(3_000) as u64;
         world.run_until(at_ms);
-        inject_fault(&mut world, &mut rng);
+        inject_fault(&mut world, rng);
     }
     world.heal();
     settle(&mut world, "no agreement after the trouble");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::false_hellos::forge;
 use super::node::{ConnectionId, Node};
 use super::replication::Replication;
 use crate::keyspace::Rng;
@@ -12,7 +13,11 @@ use crate::sentinel::address::Address;
 use crate::sentinel::link::{ConnectionKind, LinkId};
 use crate::sentinel::{Action, Event, Sentinel};
 
-const GROUP: &str = "group";
+pub(super) const GROUP: &str = "group";
+/// A host that only false hellos name.
+pub(super) const STRANGER: &str = "10.0.9.99";
+/// An epoch that only false hellos reach.
+pub(super) const FALSE_EPOCH: u64 = 1 << 31;
 /// How often nodes replicate and clients write.
 const STEP_MS: u64 = 40;
 /// The number of most recent events that are printed when a test fails.
@@ -76,6 +81,13 @@ pub(super) struct World {
     /// How long a snapshot takes to arrive.
     pub sync_ms: u64,
     pub clients_write: bool,
+    /// Whether an application publishes a false hello at every step.
+    pub has_false_hellos: bool,
+    are_peers_listed: bool,
+    /// A host that opens connections, but accepts none.
+    pub unreachable: Option<Host>,
+    /// The node that every Sentinel must name from now on.
+    pub required_primary: Option<usize>,
     /// For each Sentinel, the node to which that Sentinel's client is connected.
     clients: Vec<Option<usize>>,
     pub acknowledged: Vec<u64>,
@@ -102,7 +114,7 @@ pub(super) struct World {
     primaries: BTreeMap<u64, Address>,
 }
 
-fn address_of(host: Host) -> Address {
+pub(super) fn address_of(host: Host) -> Address {
     match host {
         Host::Node(number) => Address::new(&format!("10.0.0.{}", number + 1), 6379),
         Host::Sentinel(number) => Address::new(&format!("10.0.1.{}", number + 1), 26379),
@@ -148,6 +160,10 @@ impl World {
             delay_ms: [1, 5, 30][rng.below(3)],
             sync_ms: 500,
             clients_write: true,
+            has_false_hellos: false,
+            are_peers_listed: false,
+            unreachable: None,
+            required_primary: None,
             clients: vec![None; sentinels],
             acknowledged: Vec::new(),
             leader_dies_in: None,
@@ -310,6 +326,18 @@ impl World {
         self.command(sentinel, &args.args());
     }
 
+    /// Sets `sentinel peers` on all Sentinels.
+    pub(super) fn list_peers(&mut self) {
+        let hosts: Vec<String> =
+            (0..self.sentinels.len()).map(|number| address_of(Host::Sentinel(number)).host).collect();
+        let mut args = OwnedArgs::default();
+        ["SENTINEL", "CONFIG", "SET", "peers", &hosts.join(",")].iter().for_each(|word| args.push(word.as_bytes()));
+        for number in 0..hosts.len() {
+            self.command(number, &args.args());
+        }
+        self.are_peers_listed = true;
+    }
+
     // Time
 
     pub(super) fn run_until(&mut self, until_ms: u64) {
@@ -455,6 +483,7 @@ impl World {
             }
         }
         self.check_primary(number);
+        self.check_not_deceived(number);
         let clock_ms = self.clock(number);
         let watcher = &mut self.sentinels[number];
         let wait_ms = watcher.machine.wakes_at().saturating_sub(clock_ms).max(1);
@@ -466,12 +495,13 @@ impl World {
     }
 
     fn connect(&mut self, sentinel: usize, link: LinkId, line: ConnectionKind, address: &Address) {
+        assert!(!self.are_peers_listed || address.host != STRANGER, "a stranger is dialled\n{}", self.describe());
         let Some(to) = host_at(address) else { return };
         let id = self.next;
         self.next += 1;
         self.connections.insert(id, Connection { sentinel, link, line, to, is_up: false });
         self.sentinels[sentinel].connections.insert((link, line), id);
-        if self.cut.contains(&to) || self.cut.contains(&Host::Sentinel(sentinel)) {
+        if self.unreachable == Some(to) || self.cut.contains(&to) || self.cut.contains(&Host::Sentinel(sentinel)) {
             return; // the connection attempt gets no answer
         }
         let runs = match to {
@@ -526,10 +556,7 @@ impl World {
         let outcome = self.nodes[number].execute(id, words, &replicas, self.now_ms);
         self.transmit(id, false, outcome.reply.into_bytes());
         if let Some(text) = outcome.message {
-            let message = format!("*3\r\n$7\r\nmessage\r\n$18\r\n__sentinel__:hello\r\n${}\r\n{text}\r\n", text.len());
-            for subscriber in self.nodes[number].subscribers.clone() {
-                self.transmit(subscriber, false, message.clone().into_bytes());
-            }
+            self.publish(number, &text);
         }
         if outcome.kills_clients {
             let others =
@@ -538,6 +565,13 @@ impl World {
             self.nodes[number].subscribers.clear();
             self.disconnect_clients(number);
             others.into_iter().for_each(|other| self.fail(other, false));
+        }
+    }
+
+    fn publish(&mut self, number: usize, text: &str) {
+        let message = format!("*3\r\n$7\r\nmessage\r\n$18\r\n__sentinel__:hello\r\n${}\r\n{text}\r\n", text.len());
+        for subscriber in self.nodes[number].subscribers.clone() {
+            self.transmit(subscriber, false, message.clone().into_bytes());
         }
     }
 
@@ -552,6 +586,11 @@ impl World {
                     self.arrive_at_node(number, id, &words.iter().map(String::as_str).collect::<Vec<_>>());
                 }
             }
+        }
+        if self.has_false_hellos {
+            let hello = forge(&mut self.rng, self.nodes.len(), self.sentinels.len());
+            let number = self.rng.below(self.nodes.len());
+            self.publish(number, &hello.text());
         }
         if self.clients_write {
             let client = self.rng.below(self.clients.len());
@@ -603,6 +642,31 @@ impl World {
         let address = &group.current_primary().address;
         let known = self.primaries.entry(group.config_epoch).or_insert_with(|| address.clone());
         assert!(known == address, "two primaries of epoch {}\n{}", group.config_epoch, self.describe());
+    }
+
+    /// Asserts that a Sentinel has adopted no false epoch, primary or voter.
+    fn check_not_deceived(&self, number: usize) {
+        if !self.has_false_hellos {
+            return;
+        }
+        let machine = &self.sentinels[number].machine;
+        let group = &machine.groups[GROUP];
+        assert!(machine.epoch < FALSE_EPOCH, "a false epoch\n{}", self.describe());
+        let named = self.nodes.iter().position(|node| node.address == group.current_primary().address);
+        let is_right = named.is_some_and(|named| self.required_primary.is_none_or(|required| named == required));
+        assert!(is_right, "a false primary\n{}", self.describe());
+        for (id, voter) in &group.sentinels {
+            assert_eq!(host_at(&voter.address), id.parse().ok().map(Host::Sentinel), "{}", self.describe());
+        }
+    }
+
+    pub(super) fn voters(&self, sentinel: usize) -> usize {
+        self.sentinels[sentinel].machine.groups[GROUP].sentinels.len() + 1
+    }
+
+    pub(super) fn do_all_name_the_primary(&self) -> bool {
+        let named = |watcher: &Watcher| host_at(&watcher.machine.groups[GROUP].current_primary().address);
+        self.sentinels.iter().all(|watcher| named(watcher) == self.primary().map(Host::Node))
     }
 
     /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes

@@ -1,6 +1,7 @@
 //! Unit tests of a Sentinel that monitors one primary.
 
 mod failovers;
+mod hints;
 
 use super::link::State;
 use super::*;

@@ -88,6 +88,11 @@ impl Shard {
             return self.answer(client, id, args, |_, _, _| Err(group::DELEGATED));
         }
         if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
+            if matches!(server, Server::Publish)
+                && let Err(error) = sentinel::check_peer(&self.env, client)
+            {
+                return self.answer(client, id, args, |_, _, _| Err(error));
+            }
             return self.start_call(client, id, args, sentinel::command);
         }
         if self.gates.cluster
