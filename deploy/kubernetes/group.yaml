@@ -205,6 +205,8 @@ spec:
           args: [
             --sentinel, /config/basalt.conf,
             --sentinel, announce-ip, $(POD).basalt-sentinel.$(NAMESPACE).svc,
+            --sentinel, peers,
+            "basalt-sentinel-0.basalt-sentinel.$(NAMESPACE).svc,basalt-sentinel-1.basalt-sentinel.$(NAMESPACE).svc,basalt-sentinel-2.basalt-sentinel.$(NAMESPACE).svc",
             # The first primary. Later the state file names it.
             --sentinel, monitor, group, basalt-0.basalt.$(NAMESPACE).svc, "6379", "2"]
           ports:
