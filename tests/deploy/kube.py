@@ -23,10 +23,12 @@ ADDRESS = "10.19.0.1"
 PODS, SERVICES = "10.20.0.0/16", "10.21.0.0/16"
 MACHINE = "machine"
 SOCKET = "/run/containerd/containerd.sock"
-VOLUMES = 40
+# Per storage class. A volume is used only once.
+VOLUMES = 60
 KERNEL_SETTINGS = "vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops"
 KERNEL_SETTINGS += " kernel/keys/root_maxkeys kernel/keys/root_maxbytes"
-WAIT_SECONDS = 600
+# Six pods that start in order take up to nine minutes.
+WAIT_SECONDS = 900
 PROGRAMS = "etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl helm coredns cnitool"
 PROGRAMS += " containerd ctr runc ip iptables openssl"
 daemons: list[subprocess.Popen[bytes]] = []
@@ -165,14 +167,14 @@ def start_machine(kubeconfig: str) -> None:
           " --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0")
 
 
-def add_volumes() -> None:
+def add_volumes(storage_class: str, folder: str) -> None:
     here = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
     volumes = []
-    for name in (f"volume-{number}" for number in range(VOLUMES)):
-        os.mkdir(f"/var/lib/{name}")
+    for name in (f"{storage_class or 'volume'}-{number}" for number in range(VOLUMES)):
+        os.makedirs(f"{folder}/{name}")
         volumes.append({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
-            "capacity": {"storage": "8Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": f"/var/lib/{name}"},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [here]}},
+            "capacity": {"storage": "8Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": f"{folder}/{name}"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}, "storageClassName": storage_class,
         }})
     run("kubectl", "create", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": volumes}))
 
@@ -182,7 +184,9 @@ def start(binary: str, image: str) -> None:
     isolate()
     start_runtime(binary, image)
     start_machine(start_control_plane())
-    add_volumes()
+    add_volumes("", "/var/lib")
+    # On the disk, whereas /var/lib is a tmpfs.
+    add_volumes("ssd", os.path.abspath("volumes"))
 
 
 def stop() -> None:

@@ -20,6 +20,7 @@ import traceback
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -30,12 +31,13 @@ from kube import run, wait
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 CHART = str(DEPLOY / "helm/basalt")
 IMAGE = "basalt:0.1.0"
-# The only change to the shipped values, so that all pods fit on one machine.
+# Below the shipped values, so that all pods fit on one machine.
 REQUESTS = {"cpu": "10m", "memory": "64Mi"}
 # Longer than minReadySeconds, and shorter than the liveness probe's patience.
 HOLD_SECONDS = 45
 # One in each third of the slots.
 KEYS = ["a", "b", "c"]
+MODES = ["cluster", "group-cluster", "group", "single"]
 ODD_PASSWORD = "--a \"b\" \\n $(POD) #'é"
 
 
@@ -69,12 +71,13 @@ class Namespace:
 
     def helm(self, line, **values):
         values = json.dumps({"resources": {"requests": REQUESTS}, **values})
-        return run("helm", "-n", self.name, *line.split(), "basalt", CHART, "--timeout=10m", "-f", "-", stdin=values)
+        return run("helm", "-n", self.name, *line.split(), "basalt", CHART, "--timeout=15m", "-f", "-", stdin=values)
 
     def uninstall(self, volumes):
         run("helm", "-n", self.name, "uninstall", "basalt")
         wait("nothing is left", lambda: not self.get("all,pdb,networkpolicy")["items"])
-        assert len(self.get("pvc")["items"]) == volumes
+        # An ephemeral volume is deleted after its pod.
+        wait(f"{volumes} volumes are left", lambda: len(self.get("pvc")["items"]) == volumes)
         self.say(f"uninstalled; {volumes} volumes stay")
 
     def apply(self, manifest, change=lambda spec: None):
@@ -246,7 +249,7 @@ def scrape(pods):
 
 def chart(space):
     """Needs no pods."""
-    for mode in ["single", "group", "cluster", "group-cluster"]:
+    for mode in MODES:
         run("helm", "lint", "--strict", CHART, "--set", f"mode={mode},metrics.serviceMonitor.enabled=true")
     os.mkdir("rendered")
     run(str(DEPLOY / "helm/render.sh"), "rendered")
@@ -412,6 +415,83 @@ def groups(space: Namespace) -> None:
     space.uninstall(volumes=3)
 
 
+def reinstall(mode, space):
+    """A new release finds the data on the volumes of an uninstalled one, although all addresses have changed."""
+    names = ["basalt-g0", "basalt-g1"] if mode == "group-cluster" else ["basalt"]
+    service = names[0] if mode.endswith("cluster") else "basalt-primary"
+    values = {"mode": mode, "groupCluster": {"groups": 2}, "metrics": {"serviceMonitor": {"enabled": True}}}
+
+    def install(**more):
+        space.helm("install --wait --wait-for-jobs", **values, **more)
+        sets = [Pods(space, name, space.secret("basalt-auth", "node-password")) for name in names]
+        for pods in sets:
+            pods.wait_until_settled()
+        return sets
+
+    def wait_for_lists(client, command, *words):
+        wait(f"{command} succeeds", lambda: [client.call(command, key, *words) for key in KEYS])
+
+    # Other scenarios test the first installation at its usual pace.
+    old = install(minReadySeconds=0)
+    client = client_of(old[0], service)
+    wait_for_lists(client, "LLEN")
+    with client.writing(space, "installed", has_elections=True):
+        wait("writes succeed", lambda: all(client.acknowledged.values()))
+    if mode == "group-cluster":
+        before = [pods.uids() for pods in old]
+        run("helm", "-n", space.name, "uninstall", "basalt")
+        assert [pods.uids() for pods in install(minReadySeconds=0)] == before
+        client.verify(space, "a new release has adopted the running groups")
+        space.kubectl("delete statefulset,service,pdb -l app=basalt")
+    volumes = sum(len(pods.names) for pods in old)
+    space.uninstall(volumes)
+
+    new = install()
+    assert (new[0].password == old[0].password) == mode.startswith("group")
+    client.connect = client_of(new[0], service).connect
+    wait_for_lists(client, "RPUSH", "reinstalled")
+    client.verify(space, "reinstalled")
+    assert all(len(pods.replicas()) == {"single": 0, "cluster": 3}.get(mode, 2) for pods in new)
+    scrape(new[0])
+
+
+def tiered(space):
+    """A group holds three times its maxmemory, on both kinds of scratch volume."""
+    data = {f"value:{number}": os.urandom(32 << 10).hex() for number in range(1536)}
+    values = {"mode": "group", "maxmemory": "32mb", "tier": {"enabled": True, "size": "1Gi"}}
+    space.helm("install --wait", **values)
+    pods = Pods(space, "basalt", space.secret("basalt-auth", "node-password"))
+    pods.wait_until_settled()
+    client = client_of(pods, "basalt-primary")
+
+    def verify(what):
+        for connection in map(pods.connect, pods.names):
+            assert all(connection.call("GET", key) == value for key, value in data.items())
+            memory = connection.info("memory")
+            assert int(memory["tier_values"]) > len(data) / 2 and memory["tier_failing"] == "0", memory
+        space.say(f"{what}: every pod has all values, most of them cold")
+
+    for key, value in data.items():
+        wait(f"{key} is written", partial(client.call, "SET", key, value))
+    wait("all keys are copied", lambda: {pods.connect(pod).call("DBSIZE") for pod in pods.names} == {str(len(data))})
+    verify("on an emptyDir")
+    # A new container finds the file of the killed one.
+    pod = pods.replicas()[0]
+    run_id = pods.connect(pod).info("server")["run_id"]
+    pods.signal(pod, "SIGKILL")
+    wait(f"{pod} has restarted", lambda: pods.connect(pod).info("server")["run_id"] != run_id)
+    wait(f"{pod} has caught up", lambda: pods.connect(pod).info("group").get("group_caught_up") == "1")
+    verify("after a kill")
+    values["tier"] |= {"volume": "ephemeral", "storageClass": "ssd", "collections": True}
+    with client.writing(space, "upgraded"):
+        space.helm("upgrade", **values)
+        pods.wait_until_settled()
+    assert_config(pods, "tier-collections", "yes")
+    assert all(space.get(f"pvc/{pod}-tier")["spec"]["volumeName"].startswith("ssd-") for pod in pods.names)
+    verify("on an ephemeral volume")
+    space.uninstall(volumes=3)
+
+
 def sentinels(space):
     password = space.make_secrets()
     space.apply("group.yaml")
@@ -467,7 +547,8 @@ def parallel(space):
         pods.wait_until_settled()
 
 
-SCENARIOS = {each.__name__: each for each in [cluster, groups, sentinels, group, single, parallel, chart]}
+SCENARIOS = {each.__name__: each for each in [cluster, groups, sentinels, group, tiered, single, parallel, chart]}
+SCENARIOS |= {f"reinstall-{mode}": partial(reinstall, mode) for mode in MODES}
 
 
 def passes(name):
