@@ -98,7 +98,8 @@ def start_machine(m):
     threading.Thread(target=watch_address, args=(m,), daemon=True).start()
     adapt("sentinel/primary.conf", f"{m}/node.conf", {"bind 127.0.0.1": "bind *" + (f"\nreplicaof {SUBNET}.1 6379" if m > 1 else "")})
     # A shorter failover-timeout lets one failover follow another sooner.
-    adapt("sentinel/sentinel-1.conf", f"{m}/sentinel.conf", {"bind 127.0.0.1": "bind *", "127.0.0.1": f"{SUBNET}.1", "30000": "5000"})
+    peers = {"127.0.0.1:26380": f"{SUBNET}.2", "127.0.0.1:26381": f"{SUBNET}.3"}
+    adapt("sentinel/sentinel-1.conf", f"{m}/sentinel.conf", {**peers, "bind 127.0.0.1": "bind *", "127.0.0.1": f"{SUBNET}.1", "30000": "5000"})
     adapt("keepalived/basalt.env", f"{m}/basalt.env", {f"HOST={SUBNET}.1": f"HOST={SUBNET}.{m}"})
     paths = {"/usr/share/basalt/keepalived": "/run", "/etc/keepalived": f"/run/{m}", "script_user basalt": "script_user nobody"}
     adapt("keepalived/keepalived.conf", f"{m}/keepalived.conf", paths)
