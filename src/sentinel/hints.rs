@@ -8,11 +8,11 @@
 //! - A hinted Sentinel is a candidate until it has answered. A candidate is not counted, listed or saved.
 //! - With `sentinel peers`, only the listed addresses become candidates. Otherwise the hinted address does, and gets the
 //!   Sentinels' password: two new Sentinels could not meet unless one logged in first.
-//! - A hinted primary is neither contacted nor adopted until the monitored nodes confirm it.
+//! - A hinted primary is neither contacted nor adopted until a known Sentinel or the monitored nodes confirm it.
 
 use super::address::Address;
 use super::group::Group;
-use super::hello::{Hello, is_id};
+use super::hello::{Hello, is_id, parse_epoch};
 use super::info::Role;
 use super::instance::Instance;
 use super::link::{ConnectionKind, Link, LinkId, Owner, Pending, State};
@@ -61,6 +61,9 @@ impl Sentinel {
             if self.identity.peers.is_empty() && self.candidates(group).count() < MAX_CANDIDATES {
                 self.dial_candidate(group, hint.sentinel.clone());
             }
+        }
+        if hint.config_epoch > group.config_epoch {
+            self.ask_configurations(group);
         }
         if hint.config_epoch > group.config_epoch && !self.names.same_address(&hint.primary, &group.primary.address) {
             group.hints.primary = Some(hint.primary.clone());
@@ -135,6 +138,29 @@ impl Sentinel {
 
     // Primaries
 
+    /// Asks the Sentinels whose direct hellos do not arrive for their primary. Each gets one question at a time.
+    fn ask_configurations(&mut self, group: &Group) {
+        let since_ms = self.clock.now_ms.saturating_sub(HELLO_PERIODS_UNTIL_UNREACHED * self.periods.publish_ms);
+        for sentinel in group.sentinels.values().filter(|sentinel| sentinel.hello_ms <= since_ms) {
+            let asked = Pending::Configuration { group: group.name.clone(), sentinel: sentinel.name.clone() };
+            if self.links.get(&sentinel.link).is_some_and(|link| !link.pending.contains(&asked)) {
+                self.request(sentinel.link, &["SENTINEL", "master", &group.name], asked);
+            }
+        }
+    }
+
+    pub(super) fn on_configuration(&mut self, group: &mut Group, id: &str, reply: &Reply) {
+        if let Some((primary, epoch)) = parse_configuration(reply)
+            && epoch > group.config_epoch
+            && self.is_plausible_epoch(epoch)
+            && self.names.is_allowed(&primary.host)
+            && !self.do_nodes_contradict(group, &primary)
+        {
+            self.learn_epoch(group, epoch);
+            self.adopt_configuration(group, id, &primary, epoch);
+        }
+    }
+
     /// Adopts the hinted primary if the nodes confirm it, unless the other Sentinels are in touch and will announce it.
     pub(super) fn check_hinted_primary(&mut self, group: &mut Group) {
         let Some(address) = group.hints.primary.clone() else { return };
@@ -181,4 +207,15 @@ impl Sentinel {
     fn follows(&self, node: &Instance, primary: &Address) -> bool {
         node.down_since.is_none() && node.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, primary))
     }
+}
+
+/// Returns the primary and its epoch from a reply to SENTINEL MASTER. Returns `None` during a failover, because the
+/// leader shows the new epoch with the old address.
+fn parse_configuration(reply: &Reply) -> Option<(Address, u64)> {
+    let Reply::Array(fields) = reply else { return None };
+    let field = |name: &str| fields.chunks(2).find(|pair| pair[0].text() == Some(name))?.get(1)?.text();
+    if field("flags")?.contains("failover_in_progress") {
+        return None;
+    }
+    Some((Address::new(field("ip")?, field("port")?.parse().ok()?), parse_epoch(field("config-epoch")?)?))
 }

@@ -47,6 +47,11 @@ pub(crate) enum Pending {
     CandidateGroup,
     /// SENTINEL MYID.
     CandidateId,
+    /// SENTINEL MASTER, sent to another Sentinel.
+    Configuration {
+        group: String,
+        sentinel: String,
+    },
     /// IS-MASTER-DOWN-BY-ADDR.
     Opinion {
         group: String,

@@ -41,7 +41,7 @@ impl Sentinel {
                 if machine.do_nodes_contradict(group, &hello.primary) {
                     return;
                 }
-                machine.adopt_configuration(group, hello);
+                machine.adopt_configuration(group, &hello.run_id, &hello.primary, hello.config_epoch);
             }
             if let Some(sentinel) = group.sentinels.get_mut(&hello.run_id) {
                 sentinel.hello_ms = machine.clock.now_ms;
@@ -124,17 +124,17 @@ impl Sentinel {
         self.unsaved = true;
     }
 
-    /// Adopts the newer configuration from another Sentinel's hello message.
-    fn adopt_configuration(&mut self, group: &mut Group, hello: &Hello) {
-        group.config_epoch = hello.config_epoch;
+    /// Adopts the newer configuration of the Sentinel `id`.
+    pub(super) fn adopt_configuration(&mut self, group: &mut Group, id: &str, primary: &Address, epoch: u64) {
+        group.config_epoch = epoch;
         self.unsaved = true;
-        if self.names.same_address(&group.current_primary().address, &hello.primary) {
+        if self.names.same_address(&group.current_primary().address, primary) {
             return;
         }
-        if let Some(sentinel) = group.sentinels.get(&hello.run_id) {
+        if let Some(sentinel) = group.sentinels.get(id) {
             self.instance_event(Level::Warning, "+config-update-from", group, sentinel, "");
         }
-        self.adopt_primary(group, &hello.primary);
+        self.adopt_primary(group, primary);
     }
 
     /// Switches to a primary that another Sentinel has promoted.

@@ -64,6 +64,9 @@ impl Sentinel {
             }
             Pending::CandidateGroup => self.on_candidate_group(id, reply),
             Pending::CandidateId => self.on_candidate_id(id, reply),
+            Pending::Configuration { group, sentinel } => {
+                self.with_group(&group, |machine, group| machine.on_configuration(group, &sentinel, reply));
+            }
             Pending::Priority => self.on_priority(&owner, reply),
             Pending::Opinion { group, sentinel } => {
                 self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, reply));

@@ -65,3 +65,26 @@ fn peers_are_checked_and_saved() {
     }
     assert!(sentinel.directives().contains(&"sentinel peers one:26379,10.0.1.1:7,[::1]:8,[::2]:26379".to_owned()));
 }
+
+/// Returns a Sentinel whose link 1 leads to a peer that sends no direct hellos.
+fn unreached_sentinel() -> Sentinel {
+    let mut sentinel = connecting_sentinel(&[&format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
+    sentinel.handle(connected(1, ConnectionKind::Commands), 1);
+    answer(&mut sentinel, 1, "", 1);
+    sentinel
+}
+
+#[test]
+fn an_unreached_sentinel_asks_a_peer_for_the_failover_that_it_missed() {
+    for (flags, expected) in [("master", ("10.0.0.2", 5)), ("master,failover_in_progress", ("10.0.0.1", 0))] {
+        let mut sentinel = unreached_sentinel();
+        hint(&mut sentinel, "10.0.1.1");
+        hint(&mut sentinel, "10.0.1.1");
+        assert_eq!(sentinel.links[&1].pending.len(), 1);
+        let fields = ["ip", "10.0.0.2", "port", "6379", "flags", flags, "config-epoch", "5"];
+        let reply = Reply::Array(fields.map(|part| Reply::Bulk(part.into())).into());
+        sentinel.handle(Event::Replied { link: 1, line: ConnectionKind::Commands, reply: &reply }, 3);
+        let group = &sentinel.groups["group"];
+        assert_eq!((group.primary.address.host.as_str(), group.config_epoch), expected);
+    }
+}
