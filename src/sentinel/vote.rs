@@ -80,13 +80,16 @@ impl Sentinel {
         let opinion = &mut sentinel.opinion;
         opinion.is_down = *is_down == 1;
         opinion.replied_ms = self.clock.now_ms;
+        let epoch = u64::try_from(*epoch).unwrap_or(0);
         if is_id(leader) {
-            let epoch = u64::try_from(*epoch).unwrap_or(0);
             if opinion.leader_epoch != epoch {
                 info!("{name} voted for {leader} {epoch}");
             }
             opinion.leader = Some(leader.to_owned());
             opinion.leader_epoch = epoch;
+        } else if self.is_plausible_epoch(epoch) {
+            // The peer has voted in a past election. A Sentinel that gets no direct hellos learns of it only here.
+            self.learn_epoch(group, epoch);
         }
     }
 

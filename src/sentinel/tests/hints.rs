@@ -88,3 +88,11 @@ fn an_unreached_sentinel_asks_a_peer_for_the_failover_that_it_missed() {
         assert_eq!((group.primary.address.host.as_str(), group.config_epoch), expected);
     }
 }
+
+#[test]
+fn an_unreached_sentinel_learns_the_epoch_from_a_refused_vote() {
+    let mut sentinel = unreached_sentinel();
+    let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("*".into()), Reply::Int(9)]);
+    sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
+    assert_eq!(sentinel.epoch, 9);
+}
