@@ -153,7 +153,7 @@ impl Sentinel {
             group.failover.split_votes = 0;
             return;
         }
-        if self.has_recent_attempt(group) {
+        if self.has_recent_attempt(group) || self.is_isolated(group) {
             return;
         }
         let start_ms = match group.failover.start_ms {

@@ -10,6 +10,8 @@
 //!   Sentinels' password: two new Sentinels could not meet unless one logged in first.
 //! - A hinted primary is neither contacted nor adopted until a known Sentinel or the monitored nodes confirm it.
 
+use tracing::warn;
+
 use super::address::Address;
 use super::group::Group;
 use super::hello::{Hello, is_id, parse_epoch};
@@ -36,6 +38,9 @@ pub(super) struct Hints {
     /// The time since which hints have arrived without a gap. After an outage, direct hellos need time to resume too.
     steady_since_ms: u64,
     last_ms: u64,
+    /// When the last hint with another Sentinel's ID arrived.
+    other_ms: Option<u64>,
+    has_logged_isolation: bool,
 }
 
 impl Hints {
@@ -54,6 +59,7 @@ impl Sentinel {
         if hint.run_id == self.identity.id || !self.names.is_allowed(&hint.primary.host) {
             return;
         }
+        group.hints.other_ms = Some(self.clock.now_ms);
         if self.is_missing(group, &hint.run_id, &hint.sentinel) {
             for address in self.identity.peers.clone() {
                 self.dial_candidate(group, address);
@@ -76,6 +82,23 @@ impl Sentinel {
     }
 
     // Sentinels
+
+    /// Whether other Sentinels announce themselves, but none has become a voter. With a quorum of 1, each of them would
+    /// be its own majority.
+    pub(super) fn is_isolated(&mut self, group: &mut Group) -> bool {
+        let wait_ms = HELLO_PERIODS_UNTIL_UNREACHED * self.periods.publish_ms;
+        let is_isolated =
+            group.sentinels.is_empty() && group.hints.other_ms.is_some_and(|at_ms| !self.clock.is_due(at_ms + wait_ms));
+        if is_isolated && !group.hints.has_logged_isolation {
+            warn!(
+                "No failover of {} starts: other Sentinels announce themselves, but none answers. Check their \
+                 passwords, the firewall and 'sentinel peers'.",
+                group.name
+            );
+        }
+        group.hints.has_logged_isolation = is_isolated;
+        is_isolated
+    }
 
     /// Whether the Sentinel `id` is unknown, or is disconnected and may have moved to `address`.
     fn is_missing(&self, group: &Group, id: &str, address: &Address) -> bool {

@@ -96,3 +96,14 @@ fn an_unreached_sentinel_learns_the_epoch_from_a_refused_vote() {
     sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
     assert_eq!(sentinel.epoch, 9);
 }
+
+#[test]
+fn a_quorum_of_one_does_not_fail_over_beside_sentinels_that_it_cannot_reach() {
+    let mut sentinel = connecting_sentinel(&["down-after-milliseconds group 100"]);
+    hint(&mut sentinel, "10.0.1.1");
+    let started_ms = (100..10_000_u64).step_by(100).find(|now_ms| {
+        sentinel.handle(Event::Woken, *now_ms);
+        sentinel.epoch > 0
+    });
+    assert!(started_ms > Some(6000), "{started_ms:?}");
+}
