@@ -27,7 +27,7 @@ pub mod resp;
 pub mod runtime;
 #[expect(unsafe_code)]
 mod script;
-mod sentinel;
+pub mod sentinel;
 mod session;
 pub mod shard;
 #[cfg(test)]

@@ -22,9 +22,9 @@ use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 
 /// The maximum number of hinted addresses per group that are checked at a time. Real Sentinels repeat a dropped hint.
-pub(super) const MAX_CANDIDATES: usize = 16;
+pub const MAX_CANDIDATES: usize = 16;
 /// The time that a candidate has to answer. Its address is not dialled again meanwhile.
-const CANDIDATE_LIFETIME_MS: u64 = 3000;
+pub const CANDIDATE_LIFETIME_MS: u64 = 3000;
 /// The number of hello periods without direct hellos from a majority, after which the nodes may confirm a primary.
 const HELLO_PERIODS_UNTIL_UNREACHED: u64 = 3;
 

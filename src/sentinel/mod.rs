@@ -1,7 +1,7 @@
 //! Sentinel: monitors groups of nodes, agrees with other Sentinels that a primary is down, and promotes a replica.
 //!
-//! [`Sentinel`] is a state machine without sockets or a clock. It takes events with the current time, and returns
-//! actions and its next wake-up time. [`driver`] connects it to the executor.
+//! `Sentinel` is a state machine without sockets or a clock. It takes events with the current time, and returns
+//! actions and its next wake-up time. `driver` connects it to the executor.
 //!
 //! Tilt mode (TILT) is entered and left in this file. The Sentinel enters it (`+tilt`) when an event or a command
 //! arrives more than `tilt-trigger` (2 s by default) after the scheduled wake-up, for example because the process was
@@ -56,6 +56,7 @@ use crate::resp::write_command;
 use crate::types::byte_text;
 use address::{Address, HostNameCache};
 use group::{Group, Settings};
+pub use hints::{CANDIDATE_LIFETIME_MS, MAX_CANDIDATES};
 use instance::{Instance, Kind};
 use link::{ConnectionKind, Link, LinkId, Owner, Pending};
 use periods::Periods;

@@ -59,6 +59,7 @@ pub(crate) fn of_a_node() -> String {
         ("Groups", groups()),
         ("A cluster of groups", group_cluster()),
         ("The cluster bus", cluster_bus()),
+        ("Sentinel", sentinel()),
         ("Users and logs", users_and_logs()),
     ];
     sections.map(|(title, table)| format!("## {title}\n\n{}", table.0)).join("\n")
@@ -697,6 +698,15 @@ fn cluster_bus() -> Table {
             bytes(shard::UNDELIVERED_BUS_BYTES),
             "Further messages are dropped until half is delivered. The log says how many.",
         )
+}
+
+fn sentinel() -> Table {
+    use basalt::sentinel::{CANDIDATE_LIFETIME_MS, MAX_CANDIDATES};
+    Table::new().row(
+        "announced addresses that are dialled without `sentinel peers`",
+        format!("{MAX_CANDIDATES} per group in {} s", CANDIDATE_LIFETIME_MS / 1000),
+        "A further Sentinel is found by a later hello.",
+    )
 }
 
 fn users_and_logs() -> Table {
