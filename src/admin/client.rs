@@ -18,7 +18,12 @@ use crate::resp::{auth_command, write_command};
 
 /// The port of an address that names none.
 pub(super) const NODE_PORT: u16 = 6379;
-const RETRY_PERIOD: Duration = Duration::from_millis(200);
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// About the duration of a failover.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The replies of a node that lacks a command or an option, or that is in protected mode. Case matters: gossip cures
+/// `ERR Unknown node`.
+const PERMANENT_REPLIES: [&str; 4] = ["ERR unknown ", "ERR Unrecognized", "ERR syntax", "DENIED"];
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of bytes that the client discards to skip an oversized reply. A longer reply causes an I/O error.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
@@ -172,13 +177,14 @@ pub(crate) fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
 }
 
-/// Turns an error reply into an error.
+/// Turns an error reply into an error, which is final if the node would repeat it.
 pub(super) fn accepted(reply: Reply) -> io::Result<Reply> {
     match reply {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
             Err(io::Error::new(ErrorKind::PermissionDenied, "it wants a password: use --pass-file or REDISCLI_AUTH"))
         }
         Reply::Error(text) if text.starts_with("NOPERM") => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
+        Reply::Error(text) if PERMANENT_REPLIES.iter().any(|start| text.starts_with(start)) => Err(refusal(text)),
         Reply::Error(text) => Err(io::Error::other(text)),
         reply => Ok(reply),
     }
@@ -444,8 +450,15 @@ pub(super) fn retry<T>(wait: Duration, mut attempt: impl FnMut() -> io::Result<T
         if reasons.insert(error.clone()) {
             eprintln!("Waiting: {error}");
         }
-        thread::sleep(RETRY_PERIOD);
+        let waited = start.elapsed();
+        thread::sleep(retry_pause(waited).min(wait.saturating_sub(waited)));
     }
+}
+
+/// Returns a quarter of the time since the first attempt. So a short wait ends promptly, and a long one seldom makes a
+/// node fork or receive a large value again.
+pub(super) fn retry_pause(waited: Duration) -> Duration {
+    (waited / 4).clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE)
 }
 
 pub(crate) fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
@@ -456,4 +469,28 @@ pub(crate) fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<
 
 fn with_context(what: &str, error: io::Error) -> io::Error {
     io::Error::other(format!("{what}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_permanent_reply_is_final_and_keeps_its_text() {
+        for (text, is_permanent) in [
+            ("ERR unknown command 'SYNC'", true),
+            ("ERR syntax error", true),
+            ("DENIED", true),
+            ("ERR Unknown node 1", false),
+            ("LOADING", false),
+        ] {
+            let error = accepted(Reply::Error(text.into())).unwrap_err();
+            assert_eq!((error.to_string().as_str(), is_final(&error)), (text, is_permanent));
+        }
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_wait() {
+        assert_eq!([0, 4, 300].map(|seconds| retry_pause(Duration::from_secs(seconds)).as_millis()), [200, 1000, 2000]);
+    }
 }

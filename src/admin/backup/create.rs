@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, JoinHandle};
+use std::time::Instant;
 
 use clap::ArgMatches;
 
 use super::download::{Download, Received, create_private, failure_of};
 use super::manifest::{MANIFEST, Manifest, Part};
 use super::primaries::{Deployment, unserved};
-use super::retries::Backoff;
-use crate::admin::client::{is_final, refusal};
+use crate::admin::client::{is_final, refusal, retry_pause};
 use crate::admin::progress::Progress;
 use crate::base::clock::unix_ms;
 use crate::base::files::sync_folder;
@@ -39,7 +39,7 @@ pub(in crate::admin) fn create(matches: &ArgMatches) -> io::Result<()> {
         round,
         files: 0,
         wasted_rounds: 0,
-        backoff: Backoff::default(),
+        trying_since: None,
         lineages: HashMap::new(),
     };
     Progress::watch(wait, |progress| backup.step(progress))?;
@@ -82,7 +82,8 @@ struct Backup {
     /// The number of file names that have been used.
     files: usize,
     wasted_rounds: u32,
-    backoff: Backoff,
+    /// The start of the first round since a part was last saved.
+    trying_since: Option<Instant>,
     /// The first lineage of each source.
     lineages: HashMap<String, String>,
 }
@@ -114,7 +115,10 @@ impl Backup {
             if self.manifest.missing_slots().is_empty() {
                 return Ok(());
             }
-            self.backoff.before_attempt();
+            match self.trying_since {
+                Some(start) => thread::sleep(retry_pause(start.elapsed())),
+                None => self.trying_since = Some(Instant::now()),
+            }
             self.begin_round()?;
         }
         let Round { received, total_keys, failure, .. } = &self.round;
@@ -164,7 +168,7 @@ impl Backup {
                         .report(&format!("Saved {keys} keys in {} slots from '{source}' as {file}", slots.len()))?;
                     self.manifest.parts.push(part);
                     self.wasted_rounds = 0;
-                    self.backoff = Backoff::default();
+                    self.trying_since = None;
                     progress.advance(self.files as u64);
                 }
                 Err(error) => self.round.failure = Some(error.to_string()),

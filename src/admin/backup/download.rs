@@ -15,7 +15,6 @@ use std::time::Duration;
 use super::catalog;
 use super::manifest::Part;
 use super::primaries::{Node, unserved};
-use super::retries::classify;
 use super::scan::{self, CHUNK_BYTES, Entry, Scanner};
 use crate::admin::client::{Client, accepted, at, refusal};
 use crate::admin::users;
@@ -54,7 +53,7 @@ pub(super) fn failure_of(path: &Path) -> impl Fn(io::Error) -> io::Error {
 impl Download {
     pub(super) fn run(&self, folder: &Path, received: &Received) -> io::Result<Part> {
         let users = self.node.with(users::list)?;
-        let (snapshot, slots) = self.await_snapshot().map_err(|error| at(&self.node.name, classify(error)))?;
+        let (snapshot, slots) = self.await_snapshot().map_err(|error| at(&self.node.name, error))?;
         let (file, source) = (self.file.clone(), self.node.name.clone());
         let mut part = Part { file, source, slots, keys: 0, sha256: String::new(), users };
         let (path, draft) = (folder.join(&self.file), folder.join(format!("{}.part", self.file)));

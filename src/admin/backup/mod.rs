@@ -14,7 +14,6 @@ mod manifest;
 mod patient;
 mod primaries;
 mod restore;
-mod retries;
 mod scan;
 mod upload;
 

@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use super::patient::Patient;
-use super::retries::classify;
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
 use crate::admin::cluster_nodes;
 use crate::admin::group_cluster::View;
@@ -145,7 +144,7 @@ impl Node {
 
     /// Runs `work` on a new connection. Every error names the node.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Client) -> io::Result<T>) -> io::Result<T> {
-        work(&mut self.connect()?).map_err(|error| at(self.options.address(), classify(error)))
+        work(&mut self.connect()?).map_err(|error| at(self.options.address(), error))
     }
 }
 
@@ -160,7 +159,7 @@ fn foreign_server(info: &Info) -> Option<Recipient> {
 }
 
 fn visit(options: &Options) -> io::Result<Node> {
-    Node::ask(options, &mut options.connect()?).map_err(|error| at(options.address(), classify(error)))
+    Node::ask(options, &mut options.connect()?).map_err(|error| at(options.address(), error))
 }
 
 /// A node, a group or a cluster.

@@ -11,7 +11,6 @@ use super::capacity::Need;
 use super::catalog::stored;
 use super::download::failure_of;
 use super::primaries::{Deployment, Node};
-use super::retries::Backoff;
 use super::scan::{self, CHUNK_BYTES, Head, Key};
 use crate::admin::client::{Client, at, is_closed, is_final, refusal, retry};
 use crate::rdb::crc::Crc64;
@@ -130,9 +129,7 @@ impl Upload<'_> {
     }
 
     fn with_links(&mut self, mut work: impl FnMut(&mut Self) -> io::Result<()>) -> io::Result<()> {
-        let mut backoff = Backoff::default();
         retry(self.deployment.wait, || {
-            backoff.before_attempt();
             if self.links.is_empty() {
                 let link = |node: Node| Ok(Link { client: node.connect()?, node, database: 0 });
                 self.links = self.deployment.survey()?.into_iter().map(link).collect::<io::Result<_>>()?;

@@ -30,11 +30,7 @@ impl Nodes {
     pub(super) fn with<T>(&mut self, address: &str, work: impl FnOnce(&mut Client) -> io::Result<T>) -> io::Result<T> {
         let connect = || self.options.connect_to(&Address::parse(address, NODE_PORT)?);
         let mut client = self.clients.remove(address).map_or_else(connect, Ok)?;
-        let result = work(&mut client).map_err(|error| match error.to_string() {
-            // The command is renamed or disabled.
-            text if text.starts_with("ERR unknown ") => at(address, refusal(text)),
-            _ => at(address, error),
-        })?;
+        let result = work(&mut client).map_err(|error| at(address, error))?;
         self.clients.insert(address.to_owned(), client);
         Ok(result)
     }
