@@ -127,12 +127,16 @@ fn both_tools_finish_after_an_interruption() {
     run(&backup);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
 
-    // The trial does not notice that another library has a function of the same name.
     let mut conn = target.conn();
     assert_eq!(conn.argv(&["FUNCTION", "LOAD", &LIBRARY.replace("=lib", "=other")]).text(), "other");
+    assert_fails(&restore, "a function of the same name");
+    assert_eq!(conn.ok("FUNCTION LIST").items().len(), 1);
+    // Without this permission, the trial misses the clash.
+    conn.ok("ACL SETUSER default -function|list");
     assert_fails(&restore, "The restore is unfinished");
     conn.ok("HSET hash a 1");
     assert_fails(&format!("{restore} --slots 0-99"), "already has");
+    conn.ok("ACL SETUSER default +@all");
     conn.ok("FUNCTION DELETE other");
     assert_says(&run(&restore), "Continuing");
     assert_same_data(&source, &target);

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use super::manifest::Manifest;
 use super::primaries::Deployment;
-use crate::admin::client::{Client, accepted, at, refusal};
+use crate::admin::client::{Client, accepted, at, entry, items, refusal};
 use crate::admin::users::{self, name_in};
 use crate::rdb::library_name;
 use crate::resp::reply::Reply;
@@ -40,19 +40,23 @@ fn is_duplicate(error: &str) -> bool {
     error.starts_with("ERR Library") && error.ends_with("already exists")
 }
 
-/// Checks that the node would load a library. Of a language other than Lua, only the engine is checked.
-fn try_library(client: &mut Client, code: &[u8]) -> io::Result<()> {
+/// Checks that the node would load a library. Of a language other than Lua, only the engine is checked. The Lua
+/// statements of `prelude` run first.
+fn try_library(client: &mut Client, code: &[u8], prelude: &str) -> io::Result<()> {
     let (shebang, body) = code.split_at(code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len()));
     let is_lua = shebang.to_ascii_lowercase().starts_with(b"#!lua");
     let mut trial = [shebang, b"\n"].concat();
     if is_lua {
         // The body becomes a function, because it may return early. Its lines keep their numbers.
-        trial.extend_from_slice(b"local function library(...) ");
+        write!(trial, "{prelude}local function library(...) ")?;
         trial.extend_from_slice(body.get(1..).unwrap_or_default());
         write!(trial, "\nend library() return {TRIAL_END}")?;
     }
     match client.request(&[&b"FUNCTION"[..], b"LOAD", trial.as_slice()])? {
         Reply::Error(text) if text.contains(TRIAL_END) || is_duplicate(&text) => Ok(()),
+        Reply::Error(text) if text.contains("Function already exists") => {
+            Err(refusal("another library already has a function of the same name"))
+        }
         Reply::Error(text) if !is_lua && !text.starts_with("ERR Engine") => Ok(()),
         reply => stored(reply),
     }
@@ -82,8 +86,15 @@ impl Libraries {
     }
 
     pub(super) fn try_on(&self, client: &mut Client) -> io::Result<()> {
+        // A node compares names with other libraries only after a load, so the trial registers those names itself.
+        let existing = client.request(&["FUNCTION", "LIST"])?;
+        let functions = items(&existing).iter().flat_map(|library| items(entry(library, "functions")));
+        let mut prelude = String::new();
+        for name in functions.filter_map(|function| entry(function, "name").text()) {
+            prelude.extend(["redis.register_function('", name, "', function() end) "]);
+        }
         self.0.iter().try_for_each(|(name, code)| {
-            try_library(client, code).map_err(|error| at(format!("library '{}'", name.escape_ascii()), error))
+            try_library(client, code, &prelude).map_err(|error| at(format!("library '{}'", name.escape_ascii()), error))
         })
     }
 
@@ -120,7 +131,7 @@ impl Mark {
 
     /// Checks that the mark could be set and removed.
     pub(super) fn try_on(&self, client: &mut Client) -> io::Result<()> {
-        try_library(client, self.code().as_bytes())?;
+        try_library(client, self.code().as_bytes(), "")?;
         // No library can have this name.
         match client.request(&["FUNCTION", "DELETE", "-"])? {
             Reply::Error(text) if text.starts_with("ERR Library not found") => Ok(()),
