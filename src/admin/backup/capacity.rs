@@ -7,7 +7,8 @@ use super::scan::Key;
 use super::upload::PAYLOAD_OVERHEAD_BYTES;
 use crate::admin::client::{Client, Info, entry, refusal};
 use crate::base::clock::unix_ms;
-use crate::rdb;
+use crate::rdb::{self, Dialect};
+use crate::resp::reply::Reply;
 use crate::types::value::Value;
 use crate::types::{Encodings, Object};
 
@@ -35,7 +36,7 @@ impl Need {
 pub(super) struct Capacity {
     pub node: Node,
     /// In `import-mode` Valkey stores even an expired key, so it cannot be sent one as a trial.
-    pub is_importing: bool,
+    pub may_be_importing: bool,
     /// The lowest limit on the size of a value, and its directive.
     size_limit: Option<(u64, &'static str)>,
     /// `None` without `maxmemory`.
@@ -52,12 +53,14 @@ impl Capacity {
         // A user without CONFIG gets the node's own error for a long value.
         let words = [&["CONFIG", "GET", "import-mode", "tier-dir", "value-compression"][..], &SIZE_LIMITS[..]].concat();
         let config = client.request(&words)?;
+        let is_hidden = matches!(config, Reply::Error(_));
+        let is_valkey = node.foreign.is_some_and(|server| server.dialect == Dialect::Valkey);
         let setting = |name: &str| entry(&config, name).text();
         let limits = SIZE_LIMITS.into_iter().filter_map(|name| Some((setting(name)?.parse::<u64>().ok()?, name)));
         let may_shrink = setting("tier-dir") != Some("") || setting("value-compression") == Some("lz4");
         Ok(Capacity {
             node: node.clone(),
-            is_importing: node.foreign.is_some() && setting("import-mode") == Some("yes"),
+            may_be_importing: is_valkey && (is_hidden || setting("import-mode") == Some("yes")),
             size_limit: limits.filter(|(bytes, _)| *bytes > 0).min(),
             free_bytes: Some(info.number("maxmemory")).filter(|max| *max > 0).map(|max| max.saturating_sub(used_bytes)),
             policy: info.get("maxmemory_policy").unwrap_or_default().into(),

@@ -179,8 +179,8 @@ impl Job {
         };
         let targets: Vec<Capacity> =
             deployment.with_primaries(|nodes| self.targets_among(nodes).map(try_catalog).collect())?;
-        for target in targets.iter().filter(|target| target.is_importing) {
-            writeln!(io::stderr(), "Warning: '{}' is in import-mode, so its keys get no trial", target.node.name)?;
+        for target in targets.iter().filter(|target| target.may_be_importing) {
+            writeln!(io::stderr(), "Warning: '{}' may be in import-mode, so its keys get no trial", target.node.name)?;
         }
         let mut upload = Upload::new(deployment);
         self.read_for(targets.iter().map(|target| &target.node), "keys tried", |key, path| {
@@ -188,7 +188,7 @@ impl Job {
             let Some(target) = targets.iter().find(|target| target.node.slots.contains(slot)) else { return Ok(()) };
             target.check_size(key)?;
             let head = Head { expire_at_ms: Some(TRIAL_EXPIRY_MS), ..key.head };
-            if target.is_importing { Ok(()) } else { upload.add(&Key { head, ..*key }, path, target.need_of(key)) }
+            if target.may_be_importing { Ok(()) } else { upload.add(&Key { head, ..*key }, path, target.need_of(key)) }
         })?;
         let needs = upload.finish()?;
         if self.checks_memory {
