@@ -208,6 +208,21 @@ fn a_target_without_room_is_refused_unless_it_evicts() {
 }
 
 #[test]
+fn raised_encoding_limits_lower_the_memory_estimate() {
+    let (source, target, folder) = (node(), node(), TempDir::new());
+    let (mut from, mut to) = (source.conn(), target.conn());
+    from.ok("CONFIG SET zset-max-listpack-entries 1000");
+    from.ok(&format!("ZADD z {}", (0..500).map(|n| format!("{n} {n}")).collect::<Vec<_>>().join(" ")));
+    for n in 0..2000 {
+        from.ok(&format!("COPY z z{n}"));
+    }
+    run(&line("backup", &folder, &source));
+    to.ok("CONFIG SET zset-max-listpack-entries 1000 maxmemory 20mb maxmemory-policy noeviction");
+    run(&line("restore", &folder, &target));
+    assert_eq!(to.ok("DBSIZE").int(), 2001);
+}
+
+#[test]
 fn a_missing_command_ends_the_backup_at_once() {
     for command in ["SYNC", "REPLCONF", "ACL"] {
         let source = Server::basalt(&["--rename-command", command, "hidden"]);

@@ -18,6 +18,16 @@ const PEER_KEY_BYTES: u64 = 24;
 /// A warning is printed unless this multiple of the estimate fits.
 const SAFE_FACTOR: u64 = 2;
 const SIZE_LIMITS: [&str; 3] = ["proto-max-bulk-len", "client-query-buffer-limit", "maxmemory"];
+/// The directives that keep a collection in a compact encoding, and their defaults.
+const PACKING_LIMITS: [(&str, u64); 7] = [
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 64),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+];
 
 /// An estimate of the memory that some keys take.
 #[derive(Clone, Copy, Default)]
@@ -44,6 +54,8 @@ pub(super) struct Capacity {
     policy: String,
     /// Whether values may be compressed or moved to an SSD.
     shrinks_values: bool,
+    /// Whether larger collections than by default may stay compact.
+    packs_more: bool,
 }
 
 impl Capacity {
@@ -51,12 +63,14 @@ impl Capacity {
         let info = Info::of(client.run("INFO memory")?)?;
         let used_bytes = info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
         // A user without CONFIG gets the node's own error for a long value.
-        let words = [&["CONFIG", "GET", "import-mode", "tier-dir", "value-compression"][..], &SIZE_LIMITS[..]].concat();
+        let mut words = vec!["CONFIG", "GET", "import-mode", "tier-dir", "value-compression"];
+        words.extend(SIZE_LIMITS.into_iter().chain(PACKING_LIMITS.map(|(name, _)| name)));
         let config = client.request(&words)?;
         let is_hidden = matches!(config, Reply::Error(_));
         let is_valkey = node.foreign.is_some_and(|server| server.dialect == Dialect::Valkey);
         let setting = |name: &str| entry(&config, name).text();
-        let limits = SIZE_LIMITS.into_iter().filter_map(|name| Some((setting(name)?.parse::<u64>().ok()?, name)));
+        let number = |name: &str| setting(name).and_then(|text| text.parse::<u64>().ok());
+        let limits = SIZE_LIMITS.into_iter().filter_map(|name| Some((number(name)?, name)));
         let may_shrink = setting("tier-dir") != Some("") || setting("value-compression") == Some("lz4");
         Ok(Capacity {
             node: node.clone(),
@@ -65,6 +79,7 @@ impl Capacity {
             free_bytes: Some(info.number("maxmemory")).filter(|max| *max > 0).map(|max| max.saturating_sub(used_bytes)),
             policy: info.get("maxmemory_policy").unwrap_or_default().into(),
             shrinks_values: node.foreign.is_none() && may_shrink,
+            packs_more: is_hidden || PACKING_LIMITS.into_iter().any(|(name, default)| number(name) > Some(default)),
         })
     }
 
@@ -86,6 +101,7 @@ impl Capacity {
         let decode = |bytes: &[u8]| rdb::decode_value(key.head.kind, bytes, u32::MAX.into(), &Encodings::default());
         let value_bytes = match key.value.map(decode) {
             Some(Ok(Value::Str(bytes) | Value::Packed(_, bytes))) => bytes.len() as u64,
+            Some(Ok(Value::Object(_))) if self.packs_more => key.head.value_bytes,
             // A long list may be stored compressed.
             Some(Ok(Value::Object(object))) if matches!(*object, Object::List(_)) => key.head.value_bytes,
             Some(Ok(Value::Object(object))) => object.heap_bytes() as u64,
