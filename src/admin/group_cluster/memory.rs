@@ -12,7 +12,7 @@ use crate::tier::LIVE_PERCENT;
 const TRANSFERS_PER_GROUP: usize = 4;
 /// The share of a full target's limit that a transfer may always bring.
 const SMALL_TRANSFER_PERCENT: u64 = 3;
-/// The most of a target's evictable data that a larger transfer displaces.
+/// The most of a target's data that a larger transfer displaces.
 const MAX_DISPLACED_PERCENT: u64 = 50;
 
 /// A primary's memory, in bytes. An SSD tier counts as further memory.
@@ -121,7 +121,9 @@ impl Weights {
     /// `portion` bytes if the target can make room for that.
     pub(super) fn next_transfer(&self, slots: &Ranges, target: &View, portion: u64) -> Ranges {
         let memory = &target.memory;
-        let most = memory.room().saturating_add(memory.evictable(memory.data, target) / 100 * MAX_DISPLACED_PERCENT);
+        // Even a few keys that cannot be evicted may hold most of the memory.
+        let spare = if memory.evictable(memory.data, target) == memory.data { memory.data } else { 0 };
+        let most = memory.room().saturating_add(spare / 100 * MAX_DISPLACED_PERCENT);
         let mut bytes = 0;
         let end = slots.iter().find(|slot| {
             let (before, weight) = (bytes, self.of_slot(*slot));

@@ -157,6 +157,18 @@ fn draining_a_full_cache_takes_few_saves() {
 }
 
 #[test]
+fn no_transfer_overfills_a_cache_whose_large_keys_cannot_be_evicted() {
+    let cluster = Cluster::start(2, &[PATIENT, ("maxmemory-policy", "volatile-lru")]);
+    let (mut target, mut source, mut rng) = (cluster.conn(0), cluster.conn(1), Rng::new(2));
+    assert_eq!(target.argv(&[b"SET", key_in(0..=99).as_bytes(), &rng.bytes(6_000_000)]), ok());
+    fill(&cluster, 0, 200).iter().for_each(|key| drop(target.ok(&format!("EXPIRE {key} 9999"))));
+    fill(&cluster, 1, 1500).iter().for_each(|key| drop(source.ok(&format!("EXPIRE {key} 9999"))));
+    cluster[0].set_on_all("maxmemory", &data_bytes(&mut target).to_string());
+    let output = run(&format!("remove-group --linger 0 g1 {}", cluster[0][0].address));
+    assert!(!output.contains("has failed"), "{output}");
+}
+
+#[test]
 fn rebalance_can_weigh_by_memory() {
     let cluster = Cluster::start(2, &[PATIENT]);
     fill(&cluster, 0, 1000);
