@@ -306,7 +306,10 @@ impl Tool {
         if moves.is_empty() || !groups.iter().any(View::has_keys) {
             return Ok(Weights::new());
         }
-        let (weights, mut fits) = (self.retry(|nodes| nodes.weigh(groups))?, true);
+        // Weighing reads every key of a group.
+        let sources = (0..groups.len()).filter(|group| moves.iter().any(|it| it.from == *group && !it.keeps_keys));
+        let sources: Vec<View> = sources.map(|group| groups[group].clone()).collect();
+        let (weights, mut fits) = (self.retry(|nodes| nodes.weigh(&sources))?, true);
         for forecast in (0..groups.len()).map(|group| weights.forecast(groups, group, moves)) {
             fits &= forecast.is_ok() || self.ignores_memory;
             let (Ok(text) | Err(text)) = forecast;

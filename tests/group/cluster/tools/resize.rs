@@ -169,6 +169,16 @@ fn no_transfer_overfills_a_cache_whose_large_keys_cannot_be_evicted() {
 }
 
 #[test]
+fn a_plan_measures_only_the_groups_that_give_keys() {
+    let cluster = Cluster::start(2, &[PATIENT]);
+    (0..2).for_each(|group| drop(fill(&cluster, group, 10)));
+    (0..2).for_each(|group| drop(cluster.conn(group).ok("CONFIG RESETSTAT")));
+    run(&format!("remove-group --dry-run g1 {}", cluster[0][0].address));
+    let was_measured = |group: usize| cluster.conn(group).ok("INFO commandstats").text().contains("cluster|groups");
+    assert_eq!([0, 1].map(was_measured), [false, true]);
+}
+
+#[test]
 fn rebalance_can_weigh_by_memory() {
     let cluster = Cluster::start(2, &[PATIENT]);
     fill(&cluster, 0, 1000);
