@@ -132,6 +132,14 @@ fn fill(cluster: &Cluster, group: usize, count: usize) -> Vec<String> {
     keys
 }
 
+/// Lowers a group's `maxmemory` to what it uses. It takes several rounds, because the use drops under a first limit.
+fn leave_no_room(cluster: &Cluster, group: usize) {
+    for _ in 0..3 {
+        cluster[group].set_on_all("maxmemory", &data_bytes(&mut cluster.conn(group)).to_string());
+        std::thread::sleep(std::time::Duration::from_millis(300));
+    }
+}
+
 #[test]
 fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
     let cluster = Cluster::start(2, &[PATIENT, ("maxmemory-policy", "allkeys-lfu"), ("lfu-log-factor", "0")]);
@@ -139,7 +147,7 @@ fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
     fill(&cluster, 1, 1700);
     let hot = &keys[..40];
     hot.iter().cycle().take(20 * hot.len()).for_each(|key| drop(conn.ok(&format!("GET {key}"))));
-    cluster[0].set_on_all("maxmemory", &data_bytes(&mut conn).to_string());
+    leave_no_room(&cluster, 0);
     assert_says(&run(&format!("remove-group g1 {}", cluster[0][0].address)), "so it will evict about");
     hot.iter().for_each(|key| assert_eq!(conn.ok(&format!("EXISTS {key}")).int(), 1, "{key}"));
 }
@@ -148,7 +156,7 @@ fn a_full_cache_keeps_its_hot_keys_when_it_takes_over_a_larger_one() {
 fn draining_a_full_cache_takes_few_saves() {
     let cluster = Cluster::start(2, &[PATIENT, SAVES, ("maxmemory-policy", "allkeys-lru")]);
     (0..2).for_each(|group| drop(fill(&cluster, group, 1500)));
-    cluster[0].set_on_all("maxmemory", &data_bytes(&mut cluster.conn(0)).to_string());
+    leave_no_room(&cluster, 0);
     let saves = |node: usize| info_number(&mut cluster[node / 3][node % 3].conn(), "rdb_saves");
     let before: Vec<u64> = (0..6).map(saves).collect();
     assert_says(&run(&format!("remove-group --linger 0 g1 {}", cluster[0][0].address)), "so it will evict about");
@@ -163,7 +171,7 @@ fn no_transfer_overfills_a_cache_whose_large_keys_cannot_be_evicted() {
     assert_eq!(target.argv(&[b"SET", key_in(0..=99).as_bytes(), &rng.bytes(6_000_000)]), ok());
     fill(&cluster, 0, 200).iter().for_each(|key| drop(target.ok(&format!("EXPIRE {key} 9999"))));
     fill(&cluster, 1, 1500).iter().for_each(|key| drop(source.ok(&format!("EXPIRE {key} 9999"))));
-    cluster[0].set_on_all("maxmemory", &data_bytes(&mut target).to_string());
+    leave_no_room(&cluster, 0);
     let output = run(&format!("remove-group --linger 0 g1 {}", cluster[0][0].address));
     assert!(!output.contains("has failed"), "{output}");
 }
