@@ -14,7 +14,7 @@ use std::{env, process};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::client::{Address, Client, NODE_PORT, Options, entry, items, retry};
+use super::client::{Address, Client, NODE_PORT, Options, accepted, entry, items, retry};
 use crate::base::sys;
 use crate::resp::reply::Reply;
 
@@ -168,10 +168,7 @@ impl Group {
     }
 
     fn query(&self, sentinel: &mut Client, subcommand: &str) -> io::Result<Reply> {
-        match sentinel.request(&["SENTINEL", subcommand, &self.name])? {
-            Reply::Error(text) => Err(io::Error::other(text)),
-            reply => Ok(reply),
-        }
+        accepted(sentinel.request(&["SENTINEL", subcommand, &self.name])?)
     }
 }
 
