@@ -5,7 +5,8 @@
 /// The maximum size of a reply. INFO replies take a few kilobytes.
 pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
 const MAX_REPLY_ELEMENTS: usize = 4096;
-const MAX_DEPTH: usize = 4;
+/// The flags in a reply to FUNCTION LIST have this depth.
+const MAX_DEPTH: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
