@@ -99,6 +99,13 @@ LIMITS = {
         ends_with_timeouts=False,
         min_outage_seconds=3.0,
     ),
+    "redisson-new-group": Limit(
+        "redisson/cluster/lock",
+        "add-group",
+        source="RedisExecutor.getEntry finds a new group only after a scan, every 5 s. Retries are up to 2 s apart.",
+        remedy="Lower scanInterval and retryDelay.",
+        finding="recovered late",
+    ),
     "redisson-cached-map": Limit(
         "redisson/cluster/cached-map",
         "add-group|remove-group|transfer|series",
