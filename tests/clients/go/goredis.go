@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -27,6 +29,11 @@ func connectGoRedis(c cell) (redis.UniversalClient, error) {
 			options.ReadTimeout = time.Second
 			options.MaxRetries = 1
 			options.DialTimeout = 6 * time.Second
+			if options.TLSConfig != nil {
+				// Otherwise one handshake with that Sentinel takes the whole dial.
+				dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: time.Second}, Config: options.TLSConfig}
+				options.Dialer = dialer.DialContext
+			}
 		}
 		return redis.NewFailoverClient(options.Failover()), nil
 	case "cluster":

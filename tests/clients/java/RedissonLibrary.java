@@ -2,6 +2,8 @@ package load;
 
 import static load.Load.*;
 
+import io.netty.channel.Channel;
+import io.netty.handler.ssl.SslHandler;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
@@ -9,6 +11,7 @@ import org.redisson.Redisson;
 import org.redisson.api.RTopic;
 import org.redisson.api.RedissonClient;
 import org.redisson.api.options.LocalCachedMapOptions;
+import org.redisson.client.DefaultNettyHook;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.BaseConfig;
 import org.redisson.config.Config;
@@ -36,8 +39,16 @@ final class RedissonLibrary implements Library {
             servers.setConnectTimeout(1000);
             servers.setRetryDelay(new ConstantDelay(Duration.ofSeconds(1)));
             // Retries delay leaving a frozen Sentinel, but in a cluster they must last until a new group is found.
-            servers.setRetryAttempts(route.equals("cluster") ? 3 : 1);
+            servers.setRetryAttempts(route.equals("cluster") ? 6 : 1);
             servers.setPingConnectionInterval(2000);
+            if (TLS) {
+                config.setNettyHook(new DefaultNettyHook() {
+                    @Override
+                    public void afterChannelInitialization(Channel channel) {
+                        channel.pipeline().get(SslHandler.class).setHandshakeTimeoutMillis(3000);
+                    }
+                });
+            }
             if (route.equals("cluster")) {
                 config.useClusterServers().setScanInterval(1000).setShardedSubscriptionMode(ShardedSubscriptionMode.OFF);
             }
