@@ -260,15 +260,19 @@ impl Sentinel {
         }
     }
 
-    /// Logs the ID and emits `+monitor` for each group. Call after loading the directives.
-    pub(crate) fn start(&mut self) {
-        info!("Sentinel ID is {}", self.identity.id);
+    fn warn_without_peers(&self) {
         if self.identity.peers.is_empty() {
             warn!(
                 "Any client that may publish on a monitored node can pose as a Sentinel, and obtain the Sentinels' \
                  password. To prevent that, list the Sentinels: 'sentinel peers HOST:PORT,HOST:PORT,...'."
             );
         }
+    }
+
+    /// Logs the ID and emits `+monitor` for each group. Call after loading the directives.
+    pub(crate) fn start(&mut self) {
+        info!("Sentinel ID is {}", self.identity.id);
+        self.warn_without_peers();
         let monitored: Vec<(String, String)> = self
             .groups
             .values()

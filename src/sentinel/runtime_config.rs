@@ -150,6 +150,9 @@ impl Sentinel {
             logging::set_level(level);
             self.log_level = level;
         }
+        if seen.iter().any(|name| name == "peers") {
+            self.warn_without_peers();
+        }
         if seen.iter().any(|name| name == "sentinel-user" || name == "sentinel-pass") {
             let links: Vec<_> =
                 self.groups.values().flat_map(|group| group.sentinels.values()).map(|sentinel| sentinel.link).collect();
