@@ -7,6 +7,7 @@ use super::scan::Key;
 use super::upload::PAYLOAD_OVERHEAD_BYTES;
 use crate::admin::client::{Client, Info, entry, refusal};
 use crate::base::clock::unix_ms;
+use crate::observe::info::bytes_to_human;
 use crate::rdb::{self, Dialect};
 use crate::resp::reply::Reply;
 use crate::types::value::Value;
@@ -122,7 +123,8 @@ impl Capacity {
             policy if policy.starts_with("volatile") && self.node.keys == 0 => need.bytes_without_expiry,
             _ => 0,
         };
-        let facts = format!("'{}' has {free} bytes of memory free for about {} of keys", self.node.name, need.bytes);
+        let [room, size] = [free, need.bytes].map(bytes_to_human);
+        let facts = format!("'{}' has {room} of memory free for about {size} of keys", self.node.name);
         if resident_bytes > free {
             return Err(refusal(format!("{facts}. Raise maxmemory, or add --ignore-memory to try anyway")));
         }
