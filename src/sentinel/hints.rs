@@ -27,6 +27,10 @@ pub const MAX_CANDIDATES: usize = 16;
 pub const CANDIDATE_LIFETIME_MS: u64 = 3000;
 /// The number of hello periods without direct hellos from a majority, after which the nodes may confirm a primary.
 const HELLO_PERIODS_UNTIL_UNREACHED: u64 = 3;
+/// After a hint of a newer configuration, the voters are asked at this interval and for this long. They may learn of
+/// that configuration slightly later.
+const ASK_INTERVAL_MS: u64 = 50;
+const ASK_DURATION_MS: u64 = 1000;
 
 /// What a Sentinel remembers of a group's hints.
 #[derive(Debug, Default)]
@@ -41,11 +45,14 @@ pub(super) struct Hints {
     /// When the last hint with another Sentinel's ID arrived.
     other_ms: Option<u64>,
     has_logged_isolation: bool,
+    next_ask_ms: u64,
+    ask_until_ms: u64,
 }
 
 impl Hints {
     pub(super) fn note_switch(&mut self, infos_requested: u64) {
         self.primary = None;
+        self.ask_until_ms = 0;
         self.infos_before = infos_requested;
     }
 }
@@ -69,6 +76,7 @@ impl Sentinel {
             }
         }
         if hint.config_epoch > group.config_epoch {
+            group.hints.ask_until_ms = self.clock.now_ms + ASK_DURATION_MS;
             self.ask_configurations(group);
         }
         if hint.config_epoch > group.config_epoch && !self.names.same_address(&hint.primary, &group.primary.address) {
@@ -161,10 +169,14 @@ impl Sentinel {
 
     // Primaries
 
-    /// Asks the Sentinels whose direct hellos do not arrive for their primary. Each gets one question at a time.
-    fn ask_configurations(&mut self, group: &Group) {
-        let since_ms = self.clock.now_ms.saturating_sub(HELLO_PERIODS_UNTIL_UNREACHED * self.periods.publish_ms);
-        for sentinel in group.sentinels.values().filter(|sentinel| sentinel.hello_ms <= since_ms) {
+    /// Asks the voters for their primary, in case their direct hellos do not arrive. Each gets one question at a time.
+    pub(super) fn ask_configurations(&mut self, group: &mut Group) {
+        if self.clock.now_ms >= group.hints.ask_until_ms || !self.clock.is_due(group.hints.next_ask_ms) {
+            return;
+        }
+        group.hints.next_ask_ms = self.clock.now_ms + ASK_INTERVAL_MS;
+        self.clock.wake_ms = self.clock.wake_ms.min(group.hints.next_ask_ms);
+        for sentinel in group.sentinels.values() {
             let asked = Pending::Configuration { group: group.name.clone(), sentinel: sentinel.name.clone() };
             if self.links.get(&sentinel.link).is_some_and(|link| !link.pending.contains(&asked)) {
                 self.request(sentinel.link, &["SENTINEL", "master", &group.name], asked);

@@ -36,6 +36,7 @@ const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
     pub(super) fn monitor_group(&mut self, group: &mut Group) {
+        self.ask_configurations(group);
         let primary = &group.primary;
         let urgent = group.agreed_down_since.is_some()
             || group.failover.stage.is_some()

@@ -90,6 +90,17 @@ fn an_unreached_sentinel_asks_a_peer_for_the_failover_that_it_missed() {
 }
 
 #[test]
+fn an_unreached_sentinel_asks_again_soon_but_not_for_ever() {
+    for (now_ms, asks) in [(10, false), (100, true), (1500, false)] {
+        let mut sentinel = unreached_sentinel();
+        hint(&mut sentinel, "10.0.1.1");
+        sentinel.handle(Event::Replied { link: 1, line: ConnectionKind::Commands, reply: &Reply::Null }, 3);
+        sentinel.handle(Event::Woken, now_ms);
+        assert_eq!(sentinel.links[&1].pending.iter().any(|it| matches!(it, Pending::Configuration { .. })), asks);
+    }
+}
+
+#[test]
 fn an_unreached_sentinel_learns_the_epoch_from_a_refused_vote() {
     let mut sentinel = unreached_sentinel();
     let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("*".into()), Reply::Int(9)]);
