@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::client::{Client, refusal};
+use super::client::{Client, entry, items, refusal};
 use crate::resp::reply::Reply;
 
 pub(super) fn list(client: &mut Client) -> io::Result<Vec<String>> {
@@ -21,6 +21,13 @@ pub(super) fn name_in(line: &str) -> &str {
 
 pub(super) fn has_user(lines: &[String], name: &str) -> bool {
     lines.iter().any(|line| name_in(line) == name)
+}
+
+/// Whether the connection's user has `~*` and no selectors. Returns false if the node does not say.
+pub(super) fn has_all_keys(client: &mut Client) -> io::Result<bool> {
+    let Reply::Bulk(name) = client.request(&["ACL", "WHOAMI"])? else { return Ok(false) };
+    let user = client.request(&[&b"ACL"[..], b"GETUSER", &name[..]])?;
+    Ok(entry(&user, "keys").text() == Some("~*") && items(entry(&user, "selectors")).is_empty())
 }
 
 /// Creates or replaces the user that `line` describes.

@@ -164,6 +164,35 @@ fn a_missing_permission_is_found_before_the_first_write() {
 }
 
 #[test]
+fn the_trial_has_one_of_many_similar_keys_and_follows_the_memory_check() {
+    let (source, target, folder) = (node(), node(), TempDir::new());
+    let (restore, mut conn) = (line("restore", &folder, &target), target.conn());
+    source.conn().ok("DEBUG POPULATE 10000 key 3000");
+    run(&line("backup", &folder, &source));
+    conn.ok("CONFIG SET maxmemory 20mb maxmemory-policy noeviction");
+    assert_refused(&restore, &mut conn, "Raise maxmemory");
+    conn.ok("CONFIG SET maxmemory 0");
+    run(&restore);
+    assert_says(&conn.ok("INFO commandstats").text(), "cmdstat_restore:calls=10001,");
+}
+
+#[test]
+fn one_unfit_key_among_many_of_its_type_is_found_before_the_first_write() {
+    let (source, target, folder) = (node(), node(), TempDir::new());
+    let (restore, mut conn) = (line("restore", &folder, &target), target.conn());
+    for line in ["DEBUG POPULATE 3000", "SET secret 1", "SETRANGE compressible 1500000 x"] {
+        source.conn().ok(line);
+    }
+    run(&line("backup", &folder, &source));
+    for rules in ["~[^s]*", "~[^s]* -acl|getuser", "~* -restore (~[^s]* +restore)"] {
+        conn.ok(&format!("ACL SETUSER tool reset on nopass +@all {rules}"));
+        assert_refused(&format!("{restore} --user tool"), &mut conn, "key 'secret'");
+    }
+    conn.ok("CONFIG SET proto-max-bulk-len 1mb");
+    assert_refused(&restore, &mut conn, "key 'compressible'");
+}
+
+#[test]
 fn a_missing_feature_is_found_before_the_first_write() {
     let target = Server::redis(&AT_ONCE);
     let library = LIBRARY.replace("redis.", "server.");

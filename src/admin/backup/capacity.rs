@@ -6,9 +6,10 @@ use super::primaries::Node;
 use super::scan::Key;
 use super::upload::PAYLOAD_OVERHEAD_BYTES;
 use crate::admin::client::{Client, Info, entry, refusal};
+use crate::admin::users;
 use crate::base::clock::unix_ms;
 use crate::observe::info::bytes_to_human;
-use crate::rdb::{self, Dialect};
+use crate::rdb::{self, Dialect, lzf};
 use crate::resp::reply::Reply;
 use crate::types::value::Value;
 use crate::types::{Encodings, Object};
@@ -19,6 +20,8 @@ const PEER_KEY_BYTES: u64 = 24;
 /// A warning is printed unless this multiple of the estimate fits.
 const SAFE_FACTOR: u64 = 2;
 const SIZE_LIMITS: [&str; 3] = ["proto-max-bulk-len", "client-query-buffer-limit", "maxmemory"];
+/// The lowest `proto-max-bulk-len`, which is assumed for a node that hides its settings.
+const MIN_SIZE_LIMIT_BYTES: u64 = 1 << 20;
 /// The directives that keep a collection in a compact encoding, and their defaults.
 const PACKING_LIMITS: [(&str, u64); 7] = [
     ("hash-max-listpack-entries", 512),
@@ -38,6 +41,10 @@ pub(super) struct Need {
 }
 
 impl Need {
+    pub(super) fn is_zero(self) -> bool {
+        self.bytes == 0
+    }
+
     pub(super) fn add(&mut self, other: Need) {
         self.bytes += other.bytes;
         self.bytes_without_expiry += other.bytes_without_expiry;
@@ -48,6 +55,8 @@ pub(super) struct Capacity {
     pub node: Node,
     /// In `import-mode` Valkey stores even an expired key, so it cannot be sent one as a trial.
     pub may_be_importing: bool,
+    /// Whether the permissions of the tool's user are known to be the same for all keys.
+    pub treats_keys_alike: bool,
     /// The lowest limit on the size of a value, and its directive.
     size_limit: Option<(u64, &'static str)>,
     /// `None` without `maxmemory`.
@@ -76,6 +85,7 @@ impl Capacity {
         Ok(Capacity {
             node: node.clone(),
             may_be_importing: is_valkey && (is_hidden || setting("import-mode") == Some("yes")),
+            treats_keys_alike: users::has_all_keys(client)?,
             size_limit: limits.filter(|(bytes, _)| *bytes > 0).min(),
             free_bytes: Some(info.number("maxmemory")).filter(|max| *max > 0).map(|max| max.saturating_sub(used_bytes)),
             policy: info.get("maxmemory_policy").unwrap_or_default().into(),
@@ -92,6 +102,12 @@ impl Capacity {
             }
             None => Ok(()),
         }
+    }
+
+    /// Whether the key may exceed a size limit. Basalt also applies the limit to a string after decompressing it.
+    pub(super) fn may_be_too_long(&self, key: &Key<'_>) -> bool {
+        let bytes = key.name.len() as u64 + key.head.value_bytes + PAYLOAD_OVERHEAD_BYTES;
+        bytes.saturating_mul(lzf::MAX_EXPANSION) > self.size_limit.map_or(MIN_SIZE_LIMIT_BYTES, |(limit, _)| limit)
     }
 
     /// A large value counts with its size in the file.

@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - A folder is a backup once it has a manifest. Its files then have each slot exactly once.
-//! - Before a restore changes anything, it reads the whole backup and sends it to the primaries as a trial, in commands
-//!   that they check but that store nothing. It overwrites nothing.
+//! - Before a restore changes anything, it reads the whole backup and sends the primaries a trial of all that they
+//!   could reject, in commands that they check but that store nothing. It overwrites nothing.
 //! - Neither tool holds a large value in memory, except to convert it for Redis or Valkey.
 
 mod capacity;
@@ -14,6 +14,7 @@ mod manifest;
 mod patient;
 mod primaries;
 mod restore;
+mod sample;
 mod scan;
 mod upload;
 

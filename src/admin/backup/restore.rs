@@ -1,6 +1,6 @@
 //! `basalt restore`: checks a backup and its target, and then copies the libraries, the keys and the users.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
@@ -9,11 +9,11 @@ use super::capacity::{Capacity, Need};
 use super::catalog::{Libraries, Mark, restore_users, try_users};
 use super::manifest::{Manifest, Part};
 use super::primaries::{Deployment, Node};
+use super::sample::Sample;
 use super::scan::{Entry, Head, Key, scan};
-use super::upload::Upload;
+use super::upload::{Needs, Upload};
 use crate::admin::client::{Client, refusal};
 use crate::admin::progress::Progress;
-use crate::rdb::{Recipient, WRITE_VERSION};
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
@@ -38,13 +38,14 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
         // A deployment that has kept some data has newer users than the backup.
         restores_users: chosen.is_none() && !merges,
         checks_memory: !matches.get_flag("ignore-memory"),
+        is_dry_run: matches.get_flag("dry-run"),
     };
-    let contents = job.inspect()?;
+    let contents = job.inspect(&mut deployment)?;
     let targets = deployment.with_primaries(|nodes| job.check_targets(nodes, &contents))?;
     let names = targets.iter().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
     writeln!(io::stdout(), "Plan: restore {} keys in {} slots to {names}", contents.keys, job.slots.len())?;
     job.rehearse(&contents, &mut deployment).map_err(|error| refusal(format!("{error}\nNothing has changed.")))?;
-    if matches.get_flag("dry-run") {
+    if job.is_dry_run {
         return writeln!(io::stdout(), "Dry run: the backup is intact, and nothing has changed");
     }
     let mut carry_out = || {
@@ -71,14 +72,15 @@ struct Job {
     merges: bool,
     restores_users: bool,
     checks_memory: bool,
+    is_dry_run: bool,
 }
 
 /// What a backup has in the chosen slots.
-#[derive(Default)]
 struct Contents {
     keys: u64,
     last_database: u64,
     libraries: Libraries,
+    sample: Sample,
 }
 
 impl Job {
@@ -102,37 +104,26 @@ impl Job {
         progress.erase().and(outcome)
     }
 
-    /// Visits the keys of the chosen slots, in a form that their primaries among `targets` read.
-    fn read_for<'a>(
-        &self,
-        targets: impl Iterator<Item = &'a Node>,
-        unit: &str,
-        mut visit: impl FnMut(&Key<'_>, &Path) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let foreign: Vec<&Node> = targets.filter(|node| node.foreign.is_some()).collect();
-        self.read(unit, |entry, path| {
-            let Entry::Key(key) = entry else { return Ok(()) };
-            let owner = foreign.iter().find(|node| node.slots.contains(key.slot()));
-            let Some(recipient) = owner.and_then(|node| node.foreign) else { return visit(&key, path) };
-            // Redis and Valkey refuse each other's versions, but read all their types under this one.
-            let head = Head { rdb_version: WRITE_VERSION, ..key.head };
-            if !Recipient::needs_conversion(head.kind) {
-                return visit(&Key { head, ..key }, path);
-            }
-            let (kind, value) = convert(&key, path, recipient)?;
-            let head = Head { kind, value_bytes: value.len() as u64, ..head };
-            visit(&Key { head, value: Some(&value), ..key }, path)
+    fn read_keys(&self, unit: &str, mut visit: impl FnMut(&Key<'_>, &Path) -> io::Result<()>) -> io::Result<()> {
+        self.read(unit, |entry, path| match entry {
+            Entry::Key(key) => visit(&key, path),
+            Entry::Library(_) => Ok(()),
         })
     }
 
-    fn inspect(&self) -> io::Result<Contents> {
-        let mut contents = Contents::default();
-        self.read("keys checked", |entry, _| {
+    /// Verifies the files, and takes a sample for the current primaries.
+    fn inspect(&self, deployment: &mut Deployment) -> io::Result<Contents> {
+        let ask = |node: &Node| node.with(|client| Capacity::ask(node, client));
+        let targets: Vec<Capacity> = deployment.with_primaries(|nodes| self.targets_among(nodes).map(ask).collect())?;
+        let sample = Sample::new(targets);
+        let mut contents = Contents { keys: 0, last_database: 0, libraries: Libraries::default(), sample };
+        self.read("keys checked", |entry, path| {
             match entry {
                 Entry::Library(code) => contents.libraries.note(code)?,
                 Entry::Key(key) => {
                     contents.keys += 1;
                     contents.last_database = contents.last_database.max(key.head.database);
+                    contents.sample.note(&key, path);
                 }
             }
             Ok(())
@@ -182,15 +173,22 @@ impl Job {
         for target in targets.iter().filter(|target| target.may_be_importing) {
             writeln!(io::stderr(), "Warning: '{}' may be in import-mode, so its keys get no trial", target.node.name)?;
         }
+        let sample = &contents.sample;
         let mut upload = Upload::new(deployment);
-        self.read_for(targets.iter().map(|target| &target.node), "keys tried", |key, path| {
-            let slot = key.slot();
-            let Some(target) = targets.iter().find(|target| target.node.slots.contains(slot)) else { return Ok(()) };
-            target.check_size(key)?;
-            let head = Head { expire_at_ms: Some(TRIAL_EXPIRY_MS), ..key.head };
-            if target.may_be_importing { Ok(()) } else { upload.add(&Key { head, ..*key }, path, target.need_of(key)) }
-        })?;
-        let needs = upload.finish()?;
+        if !sample.applies_to(&targets) {
+            self.read_keys("keys tried", |key, path| try_key(key, path, &targets, &mut upload))?;
+            return self.check_memory(&targets, &upload.finish()?);
+        }
+        self.check_memory(&targets, &sample.needs())?;
+        if sample.is_complete() && !self.is_dry_run && targets.iter().all(|target| target.treats_keys_alike) {
+            sample.read(|key, path| try_key(key, path, &targets, &mut upload))?;
+        } else {
+            self.read_keys("keys tried", |key, path| try_key(key, path, &targets, &mut upload))?;
+        }
+        upload.finish().map(drop)
+    }
+
+    fn check_memory(&self, targets: &[Capacity], needs: &Needs) -> io::Result<()> {
         if self.checks_memory {
             targets.iter().try_for_each(|it| it.check_memory(needs.get(&it.node.name).copied().unwrap_or_default()))?;
         }
@@ -205,7 +203,10 @@ impl Job {
                 self.targets_among(nodes).map(|node| node.with(prepare).map(|()| node.clone())).collect()
             })?;
             let mut upload = Upload::new(deployment);
-            self.read_for(before.iter(), "keys", |key, path| upload.add(key, path, Need::default()))?;
+            self.read_keys("keys", |key, path| {
+                let recipient = before.iter().find_map(|node| node.foreign.filter(|_| node.slots.contains(key.slot())));
+                key.with_encoding_for(recipient, path, |key| upload.add(key, path, Need::default()))
+            })?;
             upload.finish()?;
             let (after, has_marks) = deployment.with_primaries(|nodes| {
                 let after: Vec<Node> = self.targets_among(nodes).cloned().collect();
@@ -221,10 +222,14 @@ impl Job {
     }
 }
 
-fn convert(key: &Key<'_>, path: &Path, recipient: Recipient) -> io::Result<(u8, Vec<u8>)> {
-    let mut bytes = Vec::with_capacity(key.head.value_bytes as usize);
-    key.open_value(path)?.read_to_end(&mut bytes)?;
-    recipient.convert(key.head.kind, &bytes).map_err(|reason| refusal(format!("{}: {reason}", key.label())))
+fn try_key(key: &Key<'_>, path: &Path, targets: &[Capacity], upload: &mut Upload<'_>) -> io::Result<()> {
+    let slot = key.slot();
+    let Some(target) = targets.iter().find(|target| target.node.slots.contains(slot)) else { return Ok(()) };
+    key.with_encoding_for(target.node.foreign, path, |key| {
+        target.check_size(key)?;
+        let head = Head { expire_at_ms: Some(TRIAL_EXPIRY_MS), ..key.head };
+        if target.may_be_importing { Ok(()) } else { upload.add(&Key { head, ..*key }, path, target.need_of(key)) }
+    })
 }
 
 fn warn_of_evictions((before, after): (&Node, &Node)) -> io::Result<()> {

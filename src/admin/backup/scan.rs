@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 use super::manifest::hex;
 use crate::admin::client::{at, refusal};
 use crate::rdb::crc::Crc64;
-use crate::rdb::{self, Access, Item, Reader, Record, pieces};
+use crate::rdb::{self, Access, Item, Reader, Recipient, Record, WRITE_VERSION, pieces};
 use crate::slots::{Ranges, cluster_slot_of};
 
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
@@ -63,6 +63,30 @@ impl Key<'_> {
         let mut file = open(path)?;
         file.seek(SeekFrom::Start(self.end - self.head.value_bytes))?;
         Ok(Box::new(file.take(self.head.value_bytes)))
+    }
+
+    /// Visits the key in a form that `recipient` reads, where `None` is Basalt. `path` is the key's file.
+    pub(super) fn with_encoding_for<T>(
+        &self,
+        recipient: Option<Recipient>,
+        path: &Path,
+        visit: impl FnOnce(&Key<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let Some(recipient) = recipient else { return visit(self) };
+        // Redis and Valkey refuse each other's versions, but read all their types under this one.
+        let head = Head { rdb_version: WRITE_VERSION, ..self.head };
+        if !Recipient::needs_conversion(head.kind) {
+            return visit(&Key { head, ..*self });
+        }
+        let (kind, value) = self.convert(recipient, path)?;
+        let head = Head { kind, value_bytes: value.len() as u64, ..head };
+        visit(&Key { name: self.name, head, end: self.end, value: Some(&value) })
+    }
+
+    fn convert(&self, recipient: Recipient, path: &Path) -> io::Result<(u8, Vec<u8>)> {
+        let mut bytes = Vec::with_capacity(self.head.value_bytes as usize);
+        self.open_value(path)?.read_to_end(&mut bytes)?;
+        recipient.convert(self.head.kind, &bytes).map_err(|reason| refusal(format!("{}: {reason}", self.label())))
     }
 }
 

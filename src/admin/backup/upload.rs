@@ -40,10 +40,11 @@ impl Link {
 /// A command that no primary has confirmed.
 struct Pending {
     slot: u16,
-    name: Vec<u8>,
+    /// The place of the key's name in the batch, for errors.
+    name: Range<usize>,
     kind: u8,
     need: Need,
-    /// Its place in the batch.
+    /// The command's place in the batch.
     bytes: Range<usize>,
     is_stored: bool,
 }
@@ -52,12 +53,13 @@ struct Pending {
 pub(super) type Needs = HashMap<String, Need>;
 
 impl Pending {
-    fn confirm(&mut self, reply: Reply, node: &Node, needs: &mut Needs) -> io::Result<()> {
-        if !matches!(reply, Reply::Error(_)) {
+    fn confirm(&mut self, reply: Reply, batch: &[u8], node: &Node, needs: &mut Needs) -> io::Result<()> {
+        if !self.need.is_zero() && !matches!(reply, Reply::Error(_)) {
             needs.entry(node.name.clone()).or_default().add(self.need);
         }
+        let name = &batch[self.name.clone()];
         stored(reply).map_err(|error| match is_final(&error) {
-            true => at(format!("{} does not accept {}", node.name, scan::label(&self.name, self.kind)), error),
+            true => at(format!("{} does not accept {}", node.name, scan::label(name, self.kind)), error),
             false => at(&node.name, error),
         })?;
         self.is_stored = true;
@@ -97,10 +99,11 @@ impl Upload<'_> {
             self.flush()?;
             self.database = key.head.database;
         }
+        self.batch.extend_from_slice(key.name);
         let start = self.batch.len();
         let mut command = Pending {
             slot: key.slot(),
-            name: key.name.into(),
+            name: start - key.name.len()..start,
             kind: key.head.kind,
             need,
             bytes: start..start,
@@ -151,7 +154,7 @@ impl Upload<'_> {
         for Link { node, client, .. } in &mut self.links {
             for command in self.pending.iter_mut().filter(|command| node.slots.contains(command.slot)) {
                 let reply = client.reply().map_err(|error| at(&node.name, error))?;
-                match command.confirm(reply, node, &mut self.needs) {
+                match command.confirm(reply, &self.batch, node, &mut self.needs) {
                     Ok(()) => {}
                     Err(error) if is_final(&error) => return Err(error),
                     Err(error) => failure = error,
@@ -174,7 +177,7 @@ impl Upload<'_> {
             _ => client.reply(),
         };
         let reply = reply.map_err(|error| at(format!("{}: {}", link.node.name, key.label()), error))?;
-        command.confirm(reply, &link.node, &mut self.needs)
+        command.confirm(reply, &self.batch, &link.node, &mut self.needs)
     }
 }
 
