@@ -75,6 +75,17 @@ fn a_backup_of_redis_is_restored() {
 }
 
 #[test]
+fn a_backup_without_custom_users_causes_no_warning_about_users() {
+    let (source, target, folder) = (Server::redis(&AT_ONCE), node(), TempDir::new());
+    run(&line("backup", &folder, &source));
+    for rule in ["+@all", "-keys"] {
+        target.conn().ok(&format!("ACL SETUSER default {rule}"));
+        let output = run(&line("restore", &folder, &target));
+        assert!(!output.contains("Warning"), "{output}");
+    }
+}
+
+#[test]
 fn a_damaged_backup_and_an_unfit_target_change_nothing() {
     let (folder, target) = (backup_of(&node()), node());
     let (restore, mut conn) = (line("restore", &folder, &target), target.conn());

@@ -17,6 +17,8 @@ const MARK_PREFIX: &str = "basalt_restore_";
 /// Neither a variable of Lua nor a rule of ACL. It ends a library or a user on trial, so the node checks all the rest
 /// and then discards it.
 const TRIAL_END: &str = "basalt_trial_end";
+/// The only user of a node without access control, in its [`portable`] form. It has no rules to restore.
+const STOCK_USER: &str = "user default on nopass ~* &* +@all";
 
 /// Turns an error reply into an error, which is final unless a failover or a move of slots may be its cause.
 pub(super) fn stored(reply: Reply) -> io::Result<()> {
@@ -150,13 +152,18 @@ impl Mark {
 
 /// Returns the users that all sources had, and the others.
 fn users_of(manifest: &Manifest) -> (Vec<&String>, Vec<&String>) {
-    let lines: BTreeSet<&String> = manifest.parts.iter().flat_map(|part| &part.users).collect();
+    let all = manifest.parts.iter().flat_map(|part| &part.users);
+    let lines: BTreeSet<&String> = all.filter(|line| portable(line) != STOCK_USER).collect();
     lines.into_iter().partition(|line| manifest.parts.iter().all(|part| part.users.contains(line)))
 }
 
-/// Removes `alldbs` from a user's rules. It is the default in Valkey 9.1, and Redis rejects it.
+/// Removes the default rules that only some servers list. Redis rejects `alldbs` of Valkey 9.1, and Redis 7.0 omits
+/// `sanitize-payload`.
 fn portable(line: &str) -> String {
-    let words = line.split(' ').enumerate().filter(|(index, word)| *index < 2 || *word != "alldbs");
+    let words = line
+        .split(' ')
+        .enumerate()
+        .filter(|(index, word)| *index < 2 || !matches!(*word, "alldbs" | "sanitize-payload"));
     words.map(|(_, word)| word).collect::<Vec<_>>().join(" ").replace(" (alldbs ", " (")
 }
 

@@ -9,6 +9,7 @@ use ring::digest::{Context, SHA256};
 
 use super::manifest::hex;
 use crate::admin::client::{at, refusal};
+use crate::admin::sample::frame::printable_up_to;
 use crate::rdb::crc::Crc64;
 use crate::rdb::{self, Access, Item, Reader, Recipient, Record, WRITE_VERSION, pieces};
 use crate::slots::{Ranges, cluster_slot_of};
@@ -92,8 +93,7 @@ impl Key<'_> {
 
 /// Names a key and its type for an error.
 pub(super) fn label(name: &[u8], kind: u8) -> String {
-    let shown = String::from_utf8_lossy(&name[..name.len().min(MAX_SHOWN_NAME_BYTES)]);
-    format!("key '{}' (a {})", shown.escape_debug(), rdb::feature_name(kind))
+    format!("key '{}' (a {})", printable_up_to(name, MAX_SHOWN_NAME_BYTES), rdb::feature_name(kind))
 }
 
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Entry<'_>) -> io::Result<()>;
@@ -260,6 +260,11 @@ mod tests {
             scanner.finish(&mut note).unwrap();
             assert_eq!(found, records);
         }
+    }
+
+    #[test]
+    fn a_label_shows_the_bytes_of_a_binary_name() {
+        assert_eq!(label(b"a\xff\x1b", 0), r"key 'a\xff\x1b' (a string)");
     }
 
     #[test]
