@@ -141,10 +141,20 @@ impl Nodes {
         Ok(Some(weights))
     }
 
+    /// Fails if `primary` has lost its role since that view. As a replica, it may have dropped its keys for a full sync
+    /// while they were measured.
+    fn check_still_primary(&mut self, primary: &View) -> io::Result<()> {
+        let now = self.view(&primary.address)?;
+        if now.primary == primary.address && now.own.epoch == primary.own.epoch {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("Group '{}' had a failover while its keys were measured", primary.name)))
+    }
+
     /// Returns `None` if the primary's release lacks `CLUSTER GROUPS SIZES`. A slot may be listed in several parts.
     fn slot_sizes(&mut self, group: &View) -> io::Result<Option<Vec<(u16, u64)>>> {
         let primary = self.refresh(group)?;
-        self.with(&primary.address, |client| {
+        let sizes = self.with(&primary.address, |client| {
             let (mut cursor, mut sizes) = (0, Vec::new());
             loop {
                 let reply = match client.run(&format!("CLUSTER GROUPS SIZES {cursor}")) {
@@ -156,7 +166,9 @@ impl Nodes {
                     return Ok(Some(sizes));
                 }
             }
-        })
+        })?;
+        self.check_still_primary(&primary)?;
+        Ok(sizes)
     }
 
     fn key_counts(&mut self, group: &View) -> io::Result<Vec<(u16, u64)>> {
@@ -172,6 +184,7 @@ impl Nodes {
                 }
             }
         }
+        self.check_still_primary(&primary)?;
         Ok(used)
     }
 }
@@ -184,4 +197,41 @@ fn read_sizes(reply: &Reply, sizes: &mut Vec<(u16, u64)>) -> Option<u64> {
         sizes.push((slot.parse::<u16>().ok().filter(|slot| *slot < SLOTS)?, bytes.parse().ok()?));
     }
     cursor.text()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+    use crate::admin::client::is_final;
+    use crate::admin::group_cluster::rebalance_command;
+
+    /// Returns the INFO reply of the member `a`.
+    fn info(primary: &str, epoch: u64) -> String {
+        let text = format!(
+            "group_name:g\ngroup_address:a\ngroup_state:ok\ngroup_primary:{primary}\ngroup_member0:address=a\n\
+             cluster_enabled:1\ncluster_groups_state:member\ncluster_group0:name=g,id=1,state=ok,epoch={epoch},\
+             serial=1,addresses=a;b,primary={primary},ranges=0-16383,transfer=none,transfer_slots=0\n"
+        );
+        format!("${}\r\n{text}\r\n", text.len())
+    }
+
+    #[test]
+    fn sizes_are_measured_again_after_a_failover() {
+        let matches = Options::add_arguments_to(rebalance_command()).get_matches_from(["rebalance", "a"]);
+        for (primary, epoch, expected) in [("a", 1, Some(90)), ("", 1, None), ("b", 2, None), ("a", 3, None)] {
+            let (stream, mut node) = UnixStream::pair().unwrap();
+            let before = info("a", 1);
+            write!(node, "{before}{before}*2\r\n$1\r\n0\r\n$4\r\n7:90\r\n{}", info(primary, epoch)).unwrap();
+            node.shutdown(Shutdown::Write).unwrap();
+            let mut nodes = Nodes::new(Options::of(&matches).unwrap());
+            nodes.clients.insert("a".into(), Client::from_stream(stream));
+            let group = nodes.view("a").unwrap();
+            let measured = nodes.measure(&[group]).inspect_err(|error| assert!(!is_final(error)));
+            assert_eq!(measured.ok().flatten().map(|weights| weights.of_slot(7)), expected);
+        }
+    }
 }
