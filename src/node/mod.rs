@@ -158,6 +158,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let of_group = group.as_ref().and_then(|group| group.users());
     let users = Arc::new(of_group.map_or(declared, |list| users_of_group(list, &config, &commands)));
     let ports = OpenPorts::open(&config)?;
+    warn_of_open_bus(&config);
     let cluster = ClusterSide::open(&mut config, shards)?;
     let group_cluster = GroupClusterSide::open(&config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
@@ -396,16 +397,19 @@ fn with_locked<T, R>(shared: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
     f(&mut shared.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
 }
 
-fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String> {
-    let users = acl::file::load(Compiler { commands, config })
-        .map_err(|error| format!("Aborting startup because of ACL errors: {error}"))?;
-    password_warnings(config, &users).iter().for_each(|warning| warn!("{warning}"));
+fn warn_of_open_bus(config: &Config) {
     if config.has_open_bus() {
         warn!(
             "The cluster bus has no password. Any host that reaches its port can pose as a node, take slots and obtain \
              'masterauth'. Keep the port behind a firewall, or set 'tls-cluster yes'."
         );
     }
+}
+
+fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String> {
+    let users = acl::file::load(Compiler { commands, config })
+        .map_err(|error| format!("Aborting startup because of ACL errors: {error}"))?;
+    password_warnings(config, &users).iter().for_each(|warning| warn!("{warning}"));
     acl::absent::warning(users.values()).iter().for_each(|warning| warn!("{warning}"));
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
