@@ -25,6 +25,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::config::cli;
+
 type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>);
 
 /// Rewrites `basalt help [TOOL]` as `basalt [TOOL] --help`, unless `help` is a configuration file.
@@ -33,6 +35,7 @@ pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
         let topic = args.get(2).and_then(|topic| topic.to_str()).unwrap_or_default();
         let is_checker = matches!(topic, "check-config" | "check-rdb" | "check-aof");
         let name = [topic.to_owned(), format!("--{topic}")].into_iter().find(|name| is_checker || tool(name).is_some());
+        let name = name.or_else(|| cli::is_mistyped_tool(topic).then(|| topic.to_owned()));
         args.truncate(1);
         args.extend(name.map(OsString::from));
         args.push("--help".into());

@@ -170,14 +170,21 @@ fn is_meant_as_tool(arg: &[u8]) -> bool {
         }
 }
 
-/// Returns the error for a mistyped tool, with the most similar first argument of the [`EXAMPLES`].
-fn unknown_tool(word: &str) -> String {
+/// Returns the first argument of the [`EXAMPLES`] that is most similar to `word`, after the number of typos.
+fn similar_tool(word: &str) -> Option<(usize, &'static str)> {
     let known = EXAMPLES.lines().filter_map(|line| line.strip_prefix("  basalt ")?.split(' ').next());
     let distance = |name: &str| edit_distance(&word.to_ascii_lowercase(), name.trim_start_matches('-'));
-    let hint = match known.filter(|name| !name.is_empty()).map(|name| (distance(name), name)).min() {
-        Some((..=MAX_TYPOS, name)) => format!(" Did you mean 'basalt {name}'?"),
-        Some(_) | None => String::new(),
-    };
+    let nearest = known.filter(|name| !name.is_empty()).map(|name| (distance(name), name)).min();
+    nearest.filter(|(typos, _)| *typos <= MAX_TYPOS)
+}
+
+/// Returns whether `word` is a misspelt tool. As the first argument, it causes an error that suggests the tool.
+pub(crate) fn is_mistyped_tool(word: &str) -> bool {
+    is_meant_as_tool(word.as_bytes()) && similar_tool(word).is_some_and(|(typos, _)| typos > 0)
+}
+
+fn unknown_tool(word: &str) -> String {
+    let hint = similar_tool(word).map(|(_, name)| format!(" Did you mean 'basalt {name}'?")).unwrap_or_default();
     format!("'{word}' is neither a tool nor a configuration file.{hint}\n'basalt help' lists the tools.")
 }
 

@@ -159,6 +159,7 @@ fn the_tier_is_checked_without_creating_its_file() {
 fn a_word_is_taken_for_a_tool_unless_it_names_a_file() {
     assert_eq!(run(&[], &["version"]), run(&[], &["--version"]));
     assert_eq!(run(&[], &["help"]), run(&[], &["--help"]));
+    assert_eq!(run(&[], &["help", "bakup"]), run(&[], &["bakup"]));
     for (word, expected) in [
         ("bakup", "Did you mean 'basalt backup'?"),
         ("check_rdb", "Did you mean 'basalt check-rdb'?"),
