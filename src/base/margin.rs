@@ -63,7 +63,7 @@ impl Margin {
         }
     }
 
-    pub(super) fn of(limit: usize, connections: usize) -> Margin {
+    pub(crate) fn of(limit: usize, connections: usize) -> Margin {
         // Of very many connections, most are idle.
         let buffers = (connections * SOCKET_BUFFER_BYTES).min(limit / MARGIN_DIVISOR);
         Margin { limit, kernel_bytes: connections * SOCKET_BYTES + buffers, measured_kernel_bytes: 0 }

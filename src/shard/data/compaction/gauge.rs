@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
 
-use super::policy::{Leftover, Reading, Releases, Reuse, Settings, is_critical};
+use super::policy::{Leftover, Reading, Releases, Reuse, Settings};
 use crate::base::margin::Margin;
 use crate::base::resident::{self, Meter};
 use crate::base::{huge_pages, memory};
@@ -78,7 +78,7 @@ impl Gauge {
         let gap = resident.anonymous_bytes.saturating_sub(used + sampler.base_bytes);
         let margin = Margin::now();
         let charged = resident.total_bytes + margin.measured_kernel_bytes;
-        let is_critical = is_critical(charged, gap, margin);
+        let is_critical = settings.is_critical(Reading { resident: charged, used, gap }, margin);
         let reused = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms);
         let kept = if is_critical { 0 } else { reused.min(gap) };
         let resident = charged - kept;

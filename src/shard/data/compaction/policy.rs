@@ -182,6 +182,13 @@ impl Settings {
         self.is_under_pressure(reading) && self.bounds.is_some_and(|bounds| reading.resident > bounds.emergency)
     }
 
+    /// Returns whether the container is so full that the node cannot afford a gap, even without a `maxmemory`. Half of
+    /// the memory above `maxmemory` must be gone too, or a high setting would make a full cache critical for good.
+    pub(super) fn is_critical(&self, reading: Reading, margin: Margin) -> bool {
+        let halfway = self.maxmemory.min(reading.used) / 2 + margin.limit / 2;
+        reading.resident > margin.max_data_bytes().max(halfway) && reading.gap > margin.limit / REUSE_DIVISOR
+    }
+
     /// Returns the share of a shard's time for a pass. As in Redis, it rises linearly between the two thresholds.
     pub(super) fn cpu_percent(&self, reading: Reading) -> u32 {
         let ((lower, upper), (least, most)) = (self.threshold_percents, self.cpu_percents);
@@ -192,11 +199,6 @@ impl Settings {
         least
             + (gap_percent.saturating_sub(lower) * (most - least) as usize / upper.saturating_sub(lower).max(1)) as u32
     }
-}
-
-/// Returns whether the container is so full that the node cannot afford a gap, whatever its `maxmemory`.
-pub(super) fn is_critical(charged_bytes: usize, gap: usize, margin: Margin) -> bool {
-    charged_bytes > margin.max_data_bytes() && gap > margin.limit / REUSE_DIVISOR
 }
 
 fn worthwhile_bytes(reading: Reading) -> usize {
@@ -377,6 +379,18 @@ mod tests {
         };
         assert_eq!([200, 100, 150, 180].map(|gap| is_emergency(gap, 1000)), [false, false, false, true]);
         assert!(is_emergency(100, 220));
+    }
+
+    #[test]
+    fn a_high_maxmemory_does_not_make_an_ordinary_gap_critical() {
+        let is_critical = |maxmemory_mib: usize, used, gap| {
+            let settings = Settings { maxmemory: maxmemory_mib * MIB, ..Settings::default() };
+            settings.is_critical(reading(used, gap), Margin::of(10_000 * MIB, 0))
+        };
+        assert_eq!([400, 600].map(|gap| is_critical(9000, 9000, gap)), [false, true]);
+        for maxmemory_mib in [0, 7500, 20_000] {
+            assert_eq!([1200, 1300].map(|gap| is_critical(maxmemory_mib, 7500, gap)), [false, true]);
+        }
     }
 
     fn after_passes(count: usize, moved_keys: usize, moved_mib: usize) -> Backoff {
