@@ -42,7 +42,7 @@ impl Values {
         }
         opened().stats.blocking_reads.fetch_add(stubs.len() as u64, Relaxed);
         let thread = std::thread::current();
-        let mut reader = Reader::new(Stub::len, move || thread.unpark());
+        let mut reader = Reader::new(|_, stub| stub.len(), move || thread.unpark());
         reader.fetch((), stubs);
         reader.take_short_reads().for_each(Read::queue);
         loop {
@@ -88,7 +88,7 @@ impl Values {
         wanted
     }
 
-    fn total_bytes(&self, size_of: fn(&Stub) -> usize) -> usize {
+    fn total_bytes(&self, size_of: impl Fn(&Stub) -> usize) -> usize {
         self.found.iter().map(|(stub, _)| size_of(stub)).sum()
     }
 }
@@ -169,15 +169,15 @@ pub(crate) struct Reader<T> {
     waiting: VecDeque<(T, Values)>,
     running: Slab<Fetch<T>>,
     running_bytes: usize,
-    size_of: fn(&Stub) -> usize,
+    size_of: fn(&T, &Stub) -> usize,
     done: VecDeque<usize>,
     short_reads: Vec<Read>,
 }
 
 impl<T> Reader<T> {
     /// Any thread calls `wake` when [`Reader::next_done`] has work. `size_of` gives the memory that a value takes
-    /// once it is used, for [`MAX_FETCHING_BYTES`].
-    pub(crate) fn new(size_of: fn(&Stub) -> usize, wake: impl Fn() + Send + Sync + 'static) -> Reader<T> {
+    /// for its purpose, which counts towards [`MAX_FETCHING_BYTES`].
+    pub(crate) fn new(size_of: fn(&T, &Stub) -> usize, wake: impl Fn() + Send + Sync + 'static) -> Reader<T> {
         let inbox = Arc::new(Inbox { results: SegQueue::new(), is_woken: false.into(), wake: Box::new(wake) });
         Reader {
             inbox,
@@ -208,7 +208,7 @@ impl<T> Reader<T> {
             }
         }
         let Fetch { purpose, values, .. } = self.running.remove(self.done.pop_front()?);
-        self.running_bytes -= values.total_bytes(self.size_of);
+        self.running_bytes -= values.total_bytes(|stub| (self.size_of)(&purpose, stub));
         self.start_waiting();
         Some((purpose, values))
     }
@@ -217,7 +217,7 @@ impl<T> Reader<T> {
         while self.running_bytes < threshold!(MAX_FETCHING_BYTES).min(Margin::now().max_queue_bytes())
             && let Some((purpose, mut values)) = self.waiting.pop_front()
         {
-            self.running_bytes += values.total_bytes(self.size_of);
+            self.running_bytes += values.total_bytes(|stub| (self.size_of)(&purpose, stub));
             let order = values.begin();
             let count = order.len();
             let (fetch, mut next) = (self.running.insert(Fetch { purpose, values, order, pending_runs: 0 }), 0);

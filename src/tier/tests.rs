@@ -58,7 +58,7 @@ impl Disk {
     }
 
     fn fetch(&mut self, stubs: &[Stub]) -> Vec<Option<Vec<u8>>> {
-        let mut reader = Reader::new(Stub::len, || ());
+        let mut reader = Reader::new(|_, stub| stub.len(), || ());
         reader.fetch((), stubs.to_vec());
         let attempt = |_| {
             reader.take_short_reads().for_each(Read::queue);
@@ -73,7 +73,7 @@ impl Disk {
 /// Gives this thread a tier, and returns a read that has not been started.
 pub(crate) fn short_read() -> (&'static Tier, Read) {
     let mut disk = Disk::new();
-    let mut reader = Reader::new(Stub::len, || ());
+    let mut reader = Reader::new(|_, stub| stub.len(), || ());
     reader.fetch((), disk.store(&[b"value"]));
     let read = reader.take_short_reads().next().unwrap();
     (disk.tier, read)
@@ -152,7 +152,7 @@ fn a_value_that_does_not_fit_leaves_no_part_behind() {
 fn fetches_beyond_the_limit_wait_and_a_silent_disk_counts_as_failing() {
     let mut disk = Disk::new();
     let stubs = disk.store(&[&vec![1; MAX_FETCHING_BYTES], b"short"]);
-    let mut reader = Reader::new(Stub::len, || ());
+    let mut reader = Reader::new(|_, stub| stub.len(), || ());
     stubs.into_iter().enumerate().for_each(|(number, stub)| reader.fetch(number, vec![stub]));
     assert_eq!(reader.take_short_reads().count(), 0);
     let later_ms = clock::steady_ms() + 2 * WRITE_STALL_MS;

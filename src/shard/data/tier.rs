@@ -64,6 +64,16 @@ enum Purpose {
     Task(Sender<Values>),
 }
 
+impl Purpose {
+    /// Returns the memory in transit that a fetched value takes. A move copies the bytes as they are in the file.
+    fn bytes_of(&self, stub: &Stub) -> usize {
+        match self {
+            Purpose::Moves(_) => stub.len(),
+            Purpose::Reply(..) | Purpose::Snapshot(_) | Purpose::Task(_) => stub.max_plain_len(),
+        }
+    }
+}
+
 /// Fetches values for a task. Returns `None` if there are none.
 pub(in crate::shard) async fn fetch(core: &Core<Shard>, stubs: Vec<Stub>) -> Option<Values> {
     stubs.first()?;
@@ -199,7 +209,7 @@ impl Data {
         let Some(tier) = tier::get() else { return };
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
         let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
-        let reader = Reader::new(Stub::max_plain_len, move || {
+        let reader = Reader::new(Purpose::bytes_of, move || {
             if let Some(signal) = &raised {
                 signal.raise();
             }
@@ -424,5 +434,27 @@ impl Shard {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tier::{MAX_FETCHING_BYTES, Packer};
+
+    #[test]
+    fn compressed_moves_do_not_delay_the_next_fetch() {
+        // This gives the thread a tier.
+        drop(tier::tests::short_read());
+        let mut packer = Packer::default();
+        let labelled = (0..=u8::MAX).filter_map(|label| packer.pack(b"short", label));
+        let stub = labelled.max_by_key(Stub::max_plain_len).unwrap();
+        let batch = vec![stub.clone(); MAX_FETCHING_BYTES.div_ceil(stub.max_plain_len())];
+        // A fetch of unwritten records is done as soon as it starts.
+        let (report, done) = std::sync::mpsc::channel();
+        let mut reader = Reader::new(Purpose::bytes_of, move || report.send(()).unwrap());
+        reader.fetch(Purpose::Moves(Vec::new()), batch);
+        reader.fetch(Purpose::Moves(Vec::new()), vec![stub]);
+        assert_eq!(done.try_iter().count(), 2);
     }
 }
