@@ -13,6 +13,7 @@ use socket2::SockRef;
 
 use super::url::{MISPLACED, Url};
 use crate::net::tls;
+pub(crate) use crate::resp::reply::entry;
 use crate::resp::reply::{self, Reply};
 use crate::resp::{auth_command, write_command};
 
@@ -212,11 +213,6 @@ pub(crate) fn items(reply: &Reply) -> &[Reply] {
 
 pub(crate) fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
     items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
-}
-
-/// Returns the value of `name` in a map reply, or null if it is missing.
-pub(crate) fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
-    pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
 }
 
 /// The `name:value` lines of INFO or CLUSTER INFO.
