@@ -214,6 +214,7 @@ impl Sentinel {
                 group.primary.info_asked_ms = None;
                 group.agreed_down_since = None;
                 group.vote = None;
+                group.correction = None;
                 group.failover = Default::default();
                 if let Some(link) = sentinel.links.get_mut(&group.primary.link) {
                     link.silent_since = Some(sentinel.clock.now_ms);

@@ -221,6 +221,7 @@ impl Sentinel {
             config_epoch: 0,
             primary,
             hints: Default::default(),
+            correction: None,
             replicas: Default::default(),
             sentinels: Default::default(),
             agreed_down_since: None,

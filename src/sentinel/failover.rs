@@ -170,7 +170,7 @@ impl Sentinel {
     }
 
     /// Returns whether a recent failover attempt, by any Sentinel, may still be in progress.
-    fn has_recent_attempt(&mut self, group: &mut Group) -> bool {
+    pub(super) fn has_recent_attempt(&mut self, group: &mut Group) -> bool {
         let Some(attempted_ms) = group.failover.attempted_ms else { return false };
         let other = group.vote.as_ref().filter(|vote| **vote != self.identity.id);
         let refuses = |leader: &Instance| self.links.get(&leader.link).is_some_and(|link| link.refused_since.is_some());
@@ -194,7 +194,7 @@ impl Sentinel {
 
     /// Returns a random delay before the election starts. Its range is wide enough that one Sentinel is likely to
     /// collect its votes before another Sentinel starts.
-    fn start_delay_ms(&mut self, group: &Group) -> u64 {
+    pub(super) fn start_delay_ms(&mut self, group: &Group) -> u64 {
         let links = group.sentinels.values().filter_map(|sentinel| self.links.get(&sentinel.link));
         let round_trip_ms = links.map(|link| link.round_trip_ms).max().unwrap_or(0);
         let span_ms = (self.save_ms.max(MIN_VOTE_DURATION_MS) + 2 * round_trip_ms) * group.sentinels.len() as u64;
@@ -279,8 +279,7 @@ impl Sentinel {
         self.enter(group, Stage::SelectReplica);
         self.instance_event(Level::Warning, "+failover-state-select-slave", group, &group.primary, "");
         group.failover.infos_before = self.infos_requested;
-        let Group { settings, primary, replicas, .. } = group;
-        std::iter::once(primary).chain(replicas.values_mut()).for_each(|node| self.request_info(settings, node));
+        self.request_all_infos(group);
     }
 
     // Promotion
@@ -536,6 +535,7 @@ impl Sentinel {
         group.failover = Failover { timeline: std::mem::take(&mut group.failover.timeline), ..Failover::default() };
         group.agreed_down_since = None;
         group.vote = None;
+        group.correction = None;
         for sentinel in group.sentinels.values_mut() {
             sentinel.opinion.is_down = false;
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::claims::Correction;
 use super::failover::Failover;
 use super::hints::Hints;
 use super::instance::Instance;
@@ -40,6 +41,7 @@ pub(super) struct Group {
     pub config_epoch: u64,
     pub primary: Instance,
     pub hints: Hints,
+    pub correction: Option<Correction>,
     /// The known replicas, keyed by `ip:port`.
     pub replicas: BTreeMap<String, Instance>,
     /// The other Sentinels, keyed by run ID.

@@ -19,7 +19,7 @@ use super::info::Role;
 use super::instance::Instance;
 use super::link::{ConnectionKind, Link, LinkId, Owner, Pending, State};
 use super::{Action, Level, Sentinel};
-use crate::resp::reply::Reply;
+use crate::resp::reply::{Reply, entry};
 
 /// The maximum number of hinted addresses per group that are checked at a time. Real Sentinels repeat a dropped hint.
 pub const MAX_CANDIDATES: usize = 16;
@@ -189,10 +189,8 @@ impl Sentinel {
             && epoch > group.config_epoch
             && self.is_plausible_epoch(epoch)
             && self.names.is_allowed(&primary.host)
-            && !self.do_nodes_contradict(group, &primary)
         {
-            self.learn_epoch(group, epoch);
-            self.adopt_configuration(group, id, &primary, epoch);
+            self.on_claim(group, id, &primary, epoch);
         }
     }
 
@@ -230,16 +228,7 @@ impl Sentinel {
         is_primary && (has_taken_over || self.follows(old, address))
     }
 
-    /// Whether no monitored node knows `address`, while a replica still follows the primary. Redis and Valkey Sentinels
-    /// believe a false hint, and repeat it in their own hellos.
-    pub(super) fn do_nodes_contradict(&self, group: &Group, address: &Address) -> bool {
-        let knows = |node: &Instance| self.names.same_address(&node.address, address) || self.follows(node, address);
-        !std::iter::once(&group.primary).chain(group.replicas.values()).any(knows)
-            && (group.failover.promoted.is_some()
-                || group.replicas.values().any(|node| self.follows(node, &group.primary.address)))
-    }
-
-    fn follows(&self, node: &Instance, primary: &Address) -> bool {
+    pub(super) fn follows(&self, node: &Instance, primary: &Address) -> bool {
         node.down_since.is_none() && node.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, primary))
     }
 }
@@ -247,8 +236,7 @@ impl Sentinel {
 /// Returns the primary and its epoch from a reply to SENTINEL MASTER. Returns `None` during a failover, because the
 /// leader shows the new epoch with the old address.
 fn parse_configuration(reply: &Reply) -> Option<(Address, u64)> {
-    let Reply::Array(fields) = reply else { return None };
-    let field = |name: &str| fields.chunks(2).find(|pair| pair[0].text() == Some(name))?.get(1)?.text();
+    let field = |name: &str| entry(reply, name).text();
     if field("flags")?.contains("failover_in_progress") {
         return None;
     }

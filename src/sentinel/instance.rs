@@ -1,6 +1,7 @@
 //! A monitored instance: this Sentinel's view of one node or of another Sentinel.
 
 use super::address::Address;
+use super::claims::Claim;
 use super::history::History;
 use super::info::{Report, Role};
 use super::link::LinkId;
@@ -46,6 +47,8 @@ pub(super) struct Opinion {
     /// The ID of the Sentinel that the other Sentinel voted for in `leader_epoch`.
     pub leader: Option<String>,
     pub leader_epoch: u64,
+    /// The epoch in which the answered request asked for a vote, if it did.
+    pub election: Option<u64>,
 }
 
 pub(super) struct Instance {
@@ -90,6 +93,7 @@ pub(super) struct Instance {
     // Fields used only for Sentinels
     /// When the Sentinel last sent a hello to this Sentinel's port, or 0.
     pub hello_ms: u64,
+    pub claim: Option<Claim>,
     pub opinion: Opinion,
 }
 
@@ -120,6 +124,7 @@ impl Instance {
             is_promoted: false,
             reconf: Reconf::No,
             hello_ms: 0,
+            claim: None,
             opinion: Opinion { replied_ms: now_ms, ..Opinion::default() },
         }
     }

@@ -52,8 +52,14 @@ pub(crate) enum Pending {
         group: String,
         sentinel: String,
     },
-    /// IS-MASTER-DOWN-BY-ADDR.
+    /// IS-MASTER-DOWN-BY-ADDR. `election` is the epoch in which it asks for a vote, if it does.
     Opinion {
+        group: String,
+        sentinel: String,
+        election: Option<u64>,
+    },
+    /// IS-MASTER-DOWN-BY-ADDR in an election that keeps the primary.
+    CorrectionVote {
         group: String,
         sentinel: String,
     },

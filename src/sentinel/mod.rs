@@ -10,7 +10,7 @@
 //!
 //! Invariants
 //! - Each epoch has at most one leader: a Sentinel votes once per epoch, and saves its vote before revealing it.
-//! - Every Sentinel adopts the primary with the highest configuration epoch.
+//! - Every Sentinel adopts the primary with the highest configuration epoch, unless the nodes contradict it.
 //! - A hello that arrives through a node is only a hint, which a Sentinel or the nodes must confirm.
 //! - Each step runs as soon as the event that enables it arrives, without waiting for a timer.
 //! - A name that stops resolving keeps its last address, so failovers work without DNS.
@@ -18,6 +18,7 @@
 //! Behaviour, names and texts match the Sentinels of Redis 7.2 and Valkey 9, which can be in the same quorum.
 
 pub(crate) mod address;
+mod claims;
 mod commands;
 pub(crate) mod directives;
 pub(crate) mod driver;

@@ -36,6 +36,7 @@ const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
     pub(super) fn monitor_group(&mut self, group: &mut Group) {
+        self.settle_claims(group);
         self.ask_configurations(group);
         let primary = &group.primary;
         let urgent = group.agreed_down_since.is_some()
@@ -85,6 +86,7 @@ impl Sentinel {
         self.update_sdown(group);
         self.update_odown(group);
         self.advance_failover(group);
+        self.advance_correction(group);
         self.ask_opinions(group);
     }
 
@@ -335,6 +337,11 @@ impl Sentinel {
         } else {
             self.periods.info_ms
         }
+    }
+
+    pub(super) fn request_all_infos(&mut self, group: &mut Group) {
+        let Group { settings, primary, replicas, .. } = group;
+        std::iter::once(primary).chain(replicas.values_mut()).for_each(|node| self.request_info(settings, node));
     }
 
     pub(super) fn request_info(&mut self, settings: &Settings, instance: &mut Instance) {

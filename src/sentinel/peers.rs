@@ -1,5 +1,6 @@
 //! Keeps the list of the other Sentinels, and adopts newer configurations from the hellos that they send to this
 //! Sentinel's port. The sender has logged in there with the right to ask for votes. `hints.rs` checks all other hellos.
+//! `claims.rs` checks each configuration against the nodes first.
 
 use super::address::Address;
 use super::group::Group;
@@ -38,12 +39,11 @@ impl Sentinel {
         self.with_group(&hello.group, |machine, group| {
             machine.learn_epoch(group, hello.epoch.max(hello.config_epoch));
             if hello.config_epoch > group.config_epoch {
-                if machine.do_nodes_contradict(group, &hello.primary) {
-                    return;
-                }
-                machine.adopt_configuration(group, &hello.run_id, &hello.primary, hello.config_epoch);
+                machine.on_claim(group, &hello.run_id, &hello.primary, hello.config_epoch);
             }
-            if let Some(sentinel) = group.sentinels.get_mut(&hello.run_id) {
+            if hello.config_epoch <= group.config_epoch
+                && let Some(sentinel) = group.sentinels.get_mut(&hello.run_id)
+            {
                 sentinel.hello_ms = machine.clock.now_ms;
             }
         });
@@ -129,6 +129,10 @@ impl Sentinel {
         group.config_epoch = epoch;
         self.unsaved = true;
         if self.names.same_address(&group.current_primary().address, primary) {
+            if epoch == group.vote_epoch {
+                // The election has kept the primary, so there is no failover to wait for.
+                group.failover.attempted_ms = None;
+            }
             return;
         }
         if let Some(sentinel) = group.sentinels.get(id) {

@@ -81,7 +81,9 @@ impl Sentinel {
     /// Returns whether a manual failover should proceed without a majority of votes. Such a failover does not need
     /// votes, but first tries to collect them, because a majority makes its epoch unique.
     pub(super) fn proceeds_without_votes(&mut self, group: &mut Group, count: &Tally) -> bool {
-        let is_over = count.outstanding == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
+        // A peer that abstains may know a newer primary, so its hello gets time to arrive.
+        let is_over =
+            count.outstanding + count.abstained == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
         if !is_over {
             return false;
         }

@@ -68,8 +68,11 @@ impl Sentinel {
                 self.with_group(&group, |machine, group| machine.on_configuration(group, &sentinel, reply));
             }
             Pending::Priority => self.on_priority(&owner, reply),
-            Pending::Opinion { group, sentinel } => {
-                self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, reply));
+            Pending::Opinion { group, sentinel, election } => {
+                self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, election, reply));
+            }
+            Pending::CorrectionVote { group, sentinel } => {
+                self.with_group(&group, |machine, group| machine.on_correction_vote(group, sentinel, reply));
             }
             Pending::HandOver { group, epoch, step } => {
                 self.with_group(&group, |machine, group| {

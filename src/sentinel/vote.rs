@@ -51,6 +51,7 @@ impl Sentinel {
             Some(_) => (self.identity.id.clone(), group.failover.epoch),
             None => ("*".to_owned(), self.epoch),
         };
+        let election = group.failover.stage.map(|_| epoch);
         let host = self.names.announced_host(&group.primary.address);
         let (port, epoch) = (group.primary.address.port.to_string(), epoch.to_string());
         let waits = group.agreed_down_since.is_none() && now_ms < down_since + FAST_ASK_DURATION_MS;
@@ -64,7 +65,7 @@ impl Sentinel {
             if !opinion.asked_ms.is_none_or(|asked_ms| self.clock.is_due(asked_ms + period_ms)) {
                 continue;
             }
-            let asked = Pending::Opinion { group: group.name.clone(), sentinel: sentinel.name.clone() };
+            let asked = Pending::Opinion { group: group.name.clone(), sentinel: sentinel.name.clone(), election };
             let words = ["SENTINEL", "is-master-down-by-addr", &host, &port, &epoch, &candidate];
             if self.request(sentinel.link, &words, asked) {
                 opinion.asked_ms = Some(now_ms);
@@ -73,12 +74,13 @@ impl Sentinel {
     }
 
     /// Records another Sentinel's reply: whether the primary is down, and its vote with the epoch.
-    pub(super) fn on_opinion(&mut self, group: &mut Group, name: &str, reply: &Reply) {
+    pub(super) fn on_opinion(&mut self, group: &mut Group, name: &str, election: Option<u64>, reply: &Reply) {
         let Reply::Array(parts) = reply else { return };
         let [Reply::Int(is_down), leader, Reply::Int(epoch)] = &parts[..] else { return };
         let (Some(leader), Some(sentinel)) = (leader.text(), group.sentinels.get_mut(name)) else { return };
         let opinion = &mut sentinel.opinion;
         opinion.is_down = *is_down == 1;
+        opinion.election = election;
         opinion.replied_ms = self.clock.now_ms;
         let epoch = u64::try_from(*epoch).unwrap_or(0);
         if is_id(leader) {
@@ -161,6 +163,7 @@ impl Sentinel {
             let opinion = &sentinel.opinion;
             match &opinion.leader {
                 Some(leader) if opinion.leader_epoch >= epoch => votes.push((leader, opinion.leader_epoch)),
+                _ if opinion.election == Some(epoch) => count.abstained += 1,
                 _ => count.outstanding += usize::from(self.links.get(&sentinel.link).is_some_and(|link| link.is_up())),
             }
         }
@@ -181,6 +184,9 @@ pub(super) struct Tally {
     pub own: usize,
     /// Votes for the strongest other candidate.
     pub best_other: usize,
+    /// Sentinels that have answered without a vote, for example because they name another primary. No vote is on its
+    /// way then, because a Sentinel answers only after its save.
+    pub abstained: usize,
     /// Connected Sentinels that have not answered yet.
     pub outstanding: usize,
 }

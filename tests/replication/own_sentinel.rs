@@ -112,6 +112,26 @@ fn sentinels_of_both_kinds_lead_and_follow() {
     in_parallel(cases, guarded);
 }
 
+#[test]
+fn a_redis_sentinel_that_believes_a_false_hello_is_corrected() {
+    let nodes = group(&[OWN, OWN], &[]);
+    let lines = format!("sentinel down-after-milliseconds group {NEVER_DOWN_MS}");
+    let sentinels = Sentinels::of([OWN, OWN, THEIRS], &nodes[0], &[&nodes[1]], &lines);
+    let id = sentinels.0[0].conn().cmd("SENTINEL MYID").text();
+    let hello = format!("127.0.0.1,{},{id},100,group,127.0.0.1,{},100", sentinels.0[0].port, nodes[1].port);
+    wait_until("the Redis Sentinel believes the hello", || {
+        nodes[0].conn().ok(&format!("PUBLISH __sentinel__:hello {hello}"));
+        number(&sentinels.0[2], "config-epoch") >= 100
+    });
+    wait_up_to(FAILOVER_TIMEOUT, "all have a later configuration", || {
+        sentinels.0.iter().all(|sentinel| number(sentinel, "config-epoch") > 100)
+    });
+    for sentinel in &sentinels.0 {
+        assert_eq!(primary_port(sentinel), nodes[0].port);
+        assert_eq!(sentinel.log().contains("+switch-master"), sentinel.kind == THEIRS, "{}", sentinel.log());
+    }
+}
+
 /// Writes keys to the primary that the Sentinel reports. Returns the acknowledged keys.
 fn write(writer: usize, sentinel: &Node, nodes: &[Node], count: &AtomicUsize, stop: &AtomicBool) -> Vec<String> {
     let (mut kept, mut conn) = (Vec::new(), None);

@@ -6,10 +6,11 @@
 //! and the majority must replace it.
 //!
 //! Clients write throughout. [`losses`] has the histories in which no acknowledged write may be lost, and
-//! [`false_hellos`] those in which an application poses as a Sentinel.
+//! [`false_hellos`] those in which an application poses as a Sentinel. In [`credulous`], some Sentinels believe it.
 //!
 //! `BASALT_SENTINEL_HISTORIES` (default 400) sets the number of histories. `BASALT_TEST_SEED` repeats one.
 
+mod credulous;
 mod false_hellos;
 mod losses;
 mod node;

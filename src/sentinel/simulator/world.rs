@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Range;
 
 use super::false_hellos::forge;
 use super::node::{ConnectionId, Node};
@@ -324,6 +325,19 @@ impl World {
         let mut args = OwnedArgs::default();
         ["SENTINEL", "FAILOVER", GROUP].iter().chain(options).for_each(|word| args.push(word.as_bytes()));
         self.command(sentinel, &args.args());
+    }
+
+    /// Makes these Sentinels adopt `primary` in a higher epoch without any check.
+    pub(super) fn deceive(&mut self, sentinels: Range<usize>, primary: &Address) {
+        let epoch = self.sentinels[0].machine.epoch + 100;
+        for number in sentinels {
+            self.dispatch(number, Event::Woken);
+            self.sentinels[number].machine.with_group(GROUP, |machine, group| {
+                machine.learn_epoch(group, epoch);
+                machine.adopt_configuration(group, "", primary, epoch);
+            });
+            self.dispatch(number, Event::Woken);
+        }
     }
 
     /// Sets `sentinel peers` on all Sentinels.
@@ -664,9 +678,12 @@ impl World {
         self.sentinels[sentinel].machine.groups[GROUP].sentinels.len() + 1
     }
 
+    pub(super) fn named_by(&self, sentinel: usize) -> Option<Host> {
+        host_at(&self.sentinels[sentinel].machine.groups[GROUP].current_primary().address)
+    }
+
     pub(super) fn do_all_name_the_primary(&self) -> bool {
-        let named = |watcher: &Watcher| host_at(&watcher.machine.groups[GROUP].current_primary().address);
-        self.sentinels.iter().all(|watcher| named(watcher) == self.primary().map(Host::Node))
+        (0..self.sentinels.len()).all(|number| self.named_by(number) == self.primary().map(Host::Node))
     }
 
     /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes

@@ -104,7 +104,7 @@ fn an_unreached_sentinel_asks_again_soon_but_not_for_ever() {
 fn an_unreached_sentinel_learns_the_epoch_from_a_refused_vote() {
     let mut sentinel = unreached_sentinel();
     let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("*".into()), Reply::Int(9)]);
-    sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
+    sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, None, &reply));
     assert_eq!(sentinel.epoch, 9);
 }
 

@@ -1,5 +1,6 @@
 //! Unit tests of a Sentinel that monitors one primary.
 
+mod claims;
 mod failovers;
 mod hints;
 
@@ -349,7 +350,7 @@ fn another_sentinel_id_at_this_sentinels_address_is_removed() {
 fn a_vote_for_an_invalid_id_is_ignored() {
     let mut sentinel = connecting_sentinel(&[&format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
     let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("a\n+switch-master".into()), Reply::Int(1)]);
-    sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
+    sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, None, &reply));
     assert_eq!(sentinel.groups["group"].sentinels[OTHER_ID].opinion.leader, None);
 }
 
