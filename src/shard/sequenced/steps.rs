@@ -22,17 +22,35 @@ use crate::slots::slot_of;
 /// The address under which MONITOR shows the steps. It is that of the virtual client.
 const MONITOR_SOURCE: Source<'static> = Source::Tcp("?:0");
 
+/// The steps of a stretch that a shard runs in one go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Share {
+    Own,
+    /// The tail, whose keys the shard has borrowed.
+    Tail,
+}
+
 impl Shard {
-    pub(super) fn run_steps(&mut self, io: &mut ShardIo, stretch: &Stretch, failures: &mut Vec<FailedCommand>) {
+    pub(super) fn run_steps(
+        &mut self,
+        io: &mut ShardIo,
+        stretch: &Stretch,
+        share: Share,
+        failures: &mut Vec<FailedCommand>,
+    ) {
+        let (all_steps, owner) = match share {
+            Share::Own => (stretch.steps_of(self.env.id), Some(self.env.id)),
+            Share::Tail => (stretch.tail(), None),
+        };
         let mut reply = take(&mut self.sequenced.discarded_reply);
         self.metrics.begin_command();
-        for group in stretch.steps_of(self.env.id).chunks(PREFETCH_BATCH) {
+        for group in all_steps.chunks(PREFETCH_BATCH) {
             let (hashes, mut at) = (self.data.prefetch_steps(stretch, group), 0);
             for steps in group.chunk_by(|one, next| one.first_arg == next.first_arg) {
                 let (step, args) = (&steps[0], stretch.args(&steps[0]));
                 match step.kind {
                     StepKind::Command | StepKind::InBlock => {
-                        if self.apply_command(step, &args, hashes[at], &mut reply) != CallResult::Ok {
+                        if self.apply_command(step, &args, hashes[at], share, &mut reply) != CallResult::Ok {
                             failures.push(failure(step, &args, &reply));
                         }
                     }
@@ -49,18 +67,19 @@ impl Shard {
         if reply.buf.capacity() <= KEEP_BUFFER_BYTES {
             self.sequenced.discarded_reply = reply;
         }
-        if stretch.owners().next() == Some(self.env.id) {
+        // The first owner counts the blocks, or the tail if there is no owner.
+        if stretch.owners().next() == owner {
             self.count_blocks(stretch.blocks);
         }
         if self.gates.memory_limit {
             // Nothing is evicted within a block. One call evicts a bounded number of keys, so each command gets its own.
-            for step in stretch.steps_of(self.env.id).iter().filter(|step| step.kind == StepKind::InBlock) {
+            for step in all_steps.iter().filter(|step| step.kind == StepKind::InBlock) {
                 let flags = self.env.commands.get(step.command).flags;
                 _ = self.evictor().make_room_for(flags);
             }
         }
         if self.gates.monitors {
-            self.show_to_monitors(io, stretch);
+            self.show_to_monitors(io, stretch, all_steps);
         }
     }
 
@@ -72,9 +91,9 @@ impl Shard {
     }
 
     #[cold]
-    fn show_to_monitors(&mut self, io: &mut ShardIo, stretch: &Stretch) {
+    fn show_to_monitors(&mut self, io: &mut ShardIo, stretch: &Stretch, steps: &[Step]) {
         let mut lines = Out::default();
-        for step in stretch.steps_of(self.env.id) {
+        for step in steps {
             if step.is_first() && monitor::is_shown(self.env.commands.get(step.command).flags) {
                 let (database, args) = (step.database.into(), stretch.args(step));
                 lines.append(&monitor_line(&self.env, database, MONITOR_SOURCE, step.command, &args));
@@ -87,8 +106,16 @@ impl Shard {
     }
 
     #[inline]
-    fn apply_command(&mut self, step: &Step, args: &Args<'_>, hash: KeyHash, reply: &mut Out) -> CallResult {
-        let call = Call { hash: (step.key > 0).then_some(hash), ..call_of(&self.env, step) };
+    fn apply_command(
+        &mut self,
+        step: &Step,
+        args: &Args<'_>,
+        hash: KeyHash,
+        share: Share,
+        reply: &mut Out,
+    ) -> CallResult {
+        let call =
+            Call { hash: (step.key > 0).then_some(hash), visiting: share == Share::Tail, ..call_of(&self.env, step) };
         let skips_admission = self.gates.memory_limit && step.kind == StepKind::InBlock;
         if skips_admission {
             self.data.begin_block(LogBlock::default());

@@ -4,6 +4,8 @@
 //! Invariants
 //! - A stretch consists of whole commands and MULTI blocks, and never changes.
 //! - A shard's steps are in stream order, and none depends on a step of another shard.
+//! - The steps of the *tail* may use keys of any shards. They run in stream order after all other steps, none of which
+//!   depends on them.
 
 use std::ops::Range;
 
@@ -57,11 +59,12 @@ pub(crate) struct Stretch {
     steps: Vec<Step>,
     /// The range of `steps` for each shard that has any, sorted by shard.
     shares: Vec<(ExecutorId, Range<usize>)>,
+    tail: Vec<Step>,
     /// Whether a command or MULTI block has steps on several shards.
     pub has_split_units: bool,
     /// The number of MULTI blocks.
     pub blocks: u64,
-    _transit: Transit,
+    transit: Transit,
 }
 
 impl Stretch {
@@ -73,8 +76,27 @@ impl Stretch {
             (shard, end - steps.len()..end)
         });
         let (spans, steps, shares) = (spans.to_vec(), by_shard.concat(), shares.collect());
-        let _transit = Transit::of(capacity_of(&spans) + capacity_of(&steps) + capacity_of(&shares));
-        Stretch { text, spans, large_args, steps, shares, has_split_units: false, blocks: 0, _transit }
+        let transit = Transit::default();
+        Stretch { text, spans, large_args, steps, shares, tail: Vec::new(), has_split_units: false, blocks: 0, transit }
+            .counted()
+    }
+
+    pub(crate) fn with_tail(self, tail: Vec<Step>) -> Stretch {
+        Stretch { tail, ..self }.counted()
+    }
+
+    fn counted(mut self) -> Stretch {
+        let step_bytes = capacity_of(&self.steps) + capacity_of(&self.tail);
+        self.transit.set(capacity_of(&self.spans) + step_bytes + capacity_of(&self.shares));
+        self
+    }
+
+    pub(crate) fn has_tail(&self) -> bool {
+        !self.tail.is_empty()
+    }
+
+    pub(crate) fn tail(&self) -> &[Step] {
+        &self.tail
     }
 
     pub(crate) fn step_count(&self) -> usize {

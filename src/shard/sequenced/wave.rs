@@ -10,10 +10,13 @@
 //!   end, locks the wave's keys and then places it. The locks stay until all owners have sent their invalidations.
 //! - A wave with split units is also diverted if a client may cache its keys. That client could otherwise read one half
 //!   of a block while it still has the other half cached.
+//! - A wave with a tail is always diverted. After placing it, the first shard borrows the tail's keys and runs the tail.
+//!   An owner catches up before it lends a key, and the locks hide all keys until the tail has run.
 //! - A wave's keys are hashed in advance only if their shard has locks or blocked clients.
 //! - The end of a wave wakes the control executor only if that has asked for it, or if a command has failed.
 
 use std::mem::take;
+use std::rc::Rc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire};
 use std::sync::atomic::{AtomicU8, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -21,13 +24,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use super::inbox::{Inbox, Link};
 use super::omission::Rule;
 use super::order::{Offer, Placement};
+use super::steps::Share;
 use super::stretch::{StepKind, Stretch};
-use crate::commands::Error;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::{Hasher, KeyHash};
-use crate::runtime::ExecutorId;
-use crate::runtime::task::Sender;
+use crate::runtime::{Core, ExecutorId};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::WAVE_RETRY;
 use crate::shard::orders::Order;
@@ -65,7 +67,8 @@ pub(crate) struct Wave {
     /// Sorted by id.
     owners: Vec<Owner>,
     finder: Arc<KeyFinder>,
-    unfinished_owners: AtomicUsize,
+    /// Each owner has one share, and the tail is another.
+    unfinished_shares: AtomicUsize,
     state: AtomicU8,
     failures: Mutex<Vec<FailedCommand>>,
 }
@@ -100,8 +103,10 @@ impl Wave {
         let mut owners: Vec<_> = ids.map(|id| Owner { id, keys: OnceLock::new() }).collect();
         owners.sort_unstable_by_key(|owner| owner.id);
         owners.dedup_by_key(|owner| owner.id);
-        let unfinished_owners = owners.len().into();
-        Arc::new(Wave { stretches, owners, finder, unfinished_owners, state: 0.into(), failures: Mutex::default() })
+        let has_tail = stretches.iter().any(Stretch::has_tail);
+        assert!(!has_tail || stretches.len() == 1, "a stretch with a tail shares its wave");
+        let unfinished_shares = (owners.len() + usize::from(has_tail)).into();
+        Arc::new(Wave { stretches, owners, finder, unfinished_shares, state: 0.into(), failures: Mutex::default() })
     }
 
     pub(crate) fn stretch_count(&self) -> usize {
@@ -112,7 +117,7 @@ impl Wave {
     pub(crate) fn place(self: &Arc<Wave>, shared: &Shared, io: &mut ShardIo) -> bool {
         let is_split = self.stretches.iter().any(|stretch| stretch.has_split_units);
         let refusal = if is_split { Refusal::MultiShardWrites } else { Refusal::AllWrites };
-        if self.meets(refusal, shared) || !self.are_keys_free(shared) {
+        if self.has_tail() || self.meets(refusal, shared) || !self.are_keys_free(shared) {
             return false;
         }
         let offer = self.offer(shared, None);
@@ -145,6 +150,10 @@ impl Wave {
         let offer = Arc::new(WaveOffer { placement: Placement::default(), transaction, wave: self.clone(), links });
         Inbox::offer(self.owners.iter().map(|owner| &*shared.of(owner.id).bundles), Offer::Wave(offer.clone()));
         offer
+    }
+
+    fn has_tail(&self) -> bool {
+        self.stretches.first().is_some_and(Stretch::has_tail)
     }
 
     fn meets(&self, refusal: Refusal, shared: &Shared) -> bool {
@@ -180,15 +189,22 @@ impl Wave {
             while core.with(|shard, _| self.meets(Refusal::AllWrites, &shard.env.shared)) {
                 core.tasks.sleep(WAVE_RETRY).await;
             }
+            let fetch = self.has_tail().then(|| core.with(|shard, io| shard.plan_tail(io, &self)));
             let mut transaction = None;
-            if self.owners.iter().any(|owner| !self.keys(owner).is_empty()) {
-                let (sender, receiver) = core.tasks.oneshot();
-                core.with(|shard, io| shard.lock_wave(io, &self, sender));
-                let Some(locked) = receiver.await else { return };
-                let Ok(number) = locked else { unreachable!("the primary's stream is never refused") };
+            if fetch.is_some() || self.owners.iter().any(|owner| !self.keys(owner).is_empty()) {
+                let locks = core.with(|shard, io| shard.plan_wave_locks(io, &self, fetch.as_ref()));
+                let Some(number) = check_out(&core, locks).await else { return };
                 transaction = Some(number);
             }
             core.with(|shard, io| shard.place_locked_wave(io, &self, transaction));
+            let Some(fetch) = fetch else { return };
+            let Some(fetched) = check_out(&core, fetch).await else { return };
+            core.with(|shard, io| {
+                shard.run_share(io, &self, Share::Tail);
+                shard.end_transaction(io, fetched);
+                shard.finish_share(io, &self, transaction);
+                io.tick_again();
+            });
         });
     }
 
@@ -199,15 +215,31 @@ impl Wave {
     }
 }
 
+/// Begins a transaction for the stream, and returns its number once it is granted. Returns `None` if the process exits.
+async fn check_out(core: &Rc<Core<Shard>>, plan: Plan) -> Option<usize> {
+    let (sender, receiver) = core.tasks.oneshot();
+    core.with(|shard, io| {
+        let socket = shard.replication.applier.socket(io);
+        shard.begin_transaction(io, plan, Work::Task { socket, sender, traits: CombinedFlags::default() });
+        io.tick_again();
+    });
+    let Ok(number) = receiver.await? else { unreachable!("the primary's stream is never refused") };
+    Some(number)
+}
+
 impl KeyFinder {
     fn add_keys(&self, stretch: &Stretch, owner: ExecutorId, keys: &mut Vec<(KeyHash, Mode)>) {
         for step in stretch.steps_of(owner) {
             let (command, args) = (self.commands.get(step.command), stretch.args(step));
             match step.kind {
-                StepKind::Command | StepKind::InBlock => for_each_lock(command, &args, &self.hasher, |key, mode| {
-                    keys.push((KeyHash { slot: key.slot, hash: key.hash }, mode))
-                }),
-                StepKind::Key => keys.push((self.hasher.hash(args.get(step.key as usize)), Mode::Exclusive)),
+                StepKind::Command | StepKind::InBlock if step.key == 0 => {
+                    for_each_lock(command, &args, &self.hasher, |key, mode| {
+                        keys.push((KeyHash { slot: key.slot, hash: key.hash }, mode))
+                    })
+                }
+                StepKind::Command | StepKind::InBlock | StepKind::Key => {
+                    keys.push((self.hasher.hash(args.get(step.key as usize)), Mode::Exclusive))
+                }
                 StepKind::Publish => {}
             }
         }
@@ -215,13 +247,27 @@ impl KeyFinder {
 }
 
 impl Shard {
-    fn lock_wave(&mut self, io: &mut ShardIo, wave: &Wave, sender: Sender<Result<usize, Error>>) {
-        let socket = self.replication.applier.socket(io);
-        let mut plan = Plan::new(&self.env.slots, socket);
+    /// Plans to borrow the keys of a wave's tail, under the wave's locks.
+    fn plan_tail(&mut self, io: &mut ShardIo, wave: &Wave) -> Plan {
+        let mut plan = Plan::new(&self.env.slots, self.replication.applier.socket(io));
+        for stretch in &wave.stretches {
+            for step in stretch.tail() {
+                let command = self.env.commands.get(step.command);
+                plan.command(self.data.keyspace(), command, &stretch.args(step), step.database.into());
+            }
+        }
+        plan.mark_locked();
+        plan
+    }
+
+    fn plan_wave_locks(&mut self, io: &mut ShardIo, wave: &Wave, tail: Option<&Plan>) -> Plan {
+        let mut plan = Plan::new(&self.env.slots, self.replication.applier.socket(io));
         wave.owners.iter().flat_map(|owner| wave.keys(owner)).for_each(|(key, mode)| plan.lock_in_mode(*key, *mode));
+        if let Some(tail) = tail {
+            tail.keys().for_each(|key| plan.lock(key.hash));
+        }
         self.metrics.stats.counters.bundles_diverted += 1;
-        self.begin_transaction(io, plan, Work::Task { socket, sender, traits: CombinedFlags::default() });
-        io.tick_again();
+        plan
     }
 
     fn place_locked_wave(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
@@ -234,14 +280,18 @@ impl Shard {
     }
 
     /// Runs this shard's steps of a placed wave.
-    #[inline(never)]
     pub(super) fn run_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, .. }: &WaveOffer) {
+        self.run_share(io, wave, Share::Own);
+    }
+
+    #[inline(never)]
+    fn run_share(&mut self, io: &mut ShardIo, wave: &Wave, share: Share) {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         self.fairness.note_light_client();
         let mut failures = Vec::new();
-        wave.stretches.iter().for_each(|stretch| self.run_steps(io, stretch, &mut failures));
+        wave.stretches.iter().for_each(|stretch| self.run_steps(io, stretch, share, &mut failures));
         if !failures.is_empty() {
             wave.failures.lock().unwrap_or_else(PoisonError::into_inner).append(&mut failures);
             wave.request_notification();
@@ -252,10 +302,14 @@ impl Shard {
 
     /// Reports that this shard has run its steps of a wave and sent the invalidations for them.
     pub(super) fn finish_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, transaction, .. }: &WaveOffer) {
-        if wave.unfinished_owners.fetch_sub(1, AcqRel) > 1 {
+        self.finish_share(io, wave, *transaction);
+    }
+
+    fn finish_share(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
+        if wave.unfinished_shares.fetch_sub(1, AcqRel) > 1 {
             return;
         }
-        match *transaction {
+        match transaction {
             None => wave.mark_applied(io),
             Some(transaction) if self.env.id == 0 => self.unlock_wave(io, wave, transaction),
             Some(transaction) => io.post(0, Message::order(Order::UnlockWave { wave: wave.clone(), transaction })),

@@ -62,6 +62,11 @@ impl History {
             14 if self.has_dependent_keys && one != other => {
                 (2, format!("MULTI\nSET {one} {n}\nCOPY {one} {other} REPLACE\nEXEC\n"))
             }
+            15..18 if self.has_dependent_keys && one != other => {
+                // These copies change nothing, but are enough for a tail.
+                let copies = format!("COPY {one} {other}\n").repeat(64);
+                (2, format!("{copies}MULTI\nSET {one} {n}\nCOPY {one} {other} REPLACE\nEXEC\n"))
+            }
             2..6 => (1, format!("SET {one} {n}\nXADD queue {n}-1 job x\n")),
             _ => (1, format!("SET {one} {n}\n")),
         };
@@ -256,6 +261,20 @@ fn commands_with_dependent_keys_share_one_check_out() {
     world.send(reader, "GET a");
     assert_eq!(world.replies(reader), "$2 40 ");
     assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.transactions), 1);
+}
+
+#[test]
+fn a_tail_sees_the_earlier_steps_of_its_wave() {
+    let mut world = World::replica(SHARDS);
+    let reader = world.connect(1);
+    let copies = "COPY a b\nINCR c\n".repeat(50);
+    world.replicate(&format!("{copies}RENAME c a\nINCR a\nINCR c\nPING"));
+    apply_all(&mut world);
+    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.bundles_diverted), 1);
+    world.send(reader, "MGET a b c");
+    world.settle();
+    assert_eq!(world.replies(reader), "*3 $2 51 $-1 $1 1 ");
+    world.assert_idle(&[reader]);
 }
 
 /// The owner of the cached key stalls after each number of ticks, while the client reads the block's other key.

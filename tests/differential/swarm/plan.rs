@@ -57,6 +57,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MIN_PACKED_BYTES", 30),
     ("MIN_SPLIT_BYTES", 500),
     ("MIN_SPLIT_STRING_BYTES", 2000),
+    ("MIN_TAILED_KEYS", 1),
     ("MIN_UNREAD_BYTES", 1),
     ("NEW_KERNEL", 1),
     ("OUTPUT_PAUSE_BYTES", 32 << 10),

@@ -18,7 +18,7 @@ use crate::commands::lookup::Commands;
 use crate::control::order_all;
 use crate::keyspace::Hasher;
 use crate::shard::orders::Order;
-use crate::shard::{FailedCommand, KeyFinder, Message, ShardIo, Shared, Wave};
+use crate::shard::{FailedCommand, KeyFinder, Message, ShardIo, Shared, Stretch, Wave};
 
 pub(crate) struct Dispatcher {
     finder: Arc<KeyFinder>,
@@ -78,7 +78,7 @@ impl Dispatcher {
     }
 
     fn next_wave(&mut self, applier: &mut Applier) -> Arc<Wave> {
-        let (mut stretches, mut steps) = (Vec::with_capacity(1), 0);
+        let (mut stretches, mut steps) = (Vec::<Stretch>::with_capacity(1), 0);
         while self.weight < MAX_WAVE_WEIGHT
             && steps < threshold!(MAX_WAVE_STEPS)
             && let Some(ready) = applier.ready.pop_front()
@@ -87,6 +87,11 @@ impl Dispatcher {
                 applier.ready.push_front(ready);
                 break;
             };
+            // A stretch with a tail forms its own wave. Later steps may depend on the tail, and earlier ones need no locks.
+            if stretches.last().is_some_and(|last| last.has_tail() || stretch.has_tail()) {
+                applier.ready.push_front(Ready::Stretch { stretch, weight });
+                break;
+            }
             self.weight += weight;
             steps += stretch.step_count();
             stretches.push(stretch);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::routes::{Route, Routes, Shape};
+use super::tail::Tail;
 use super::{Conditions, FollowError};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::Growth;
@@ -110,7 +111,7 @@ impl Cutter {
     pub(super) fn add_scanned(&mut self, text: &[u8], mut at: usize, database: u16, room: Room) -> usize {
         while at < text.len() && self.has_room(room, at) {
             let mark = self.begin_unit();
-            match self.scan_unit(text, at, database) {
+            match self.scan_unit(text, at, database, None) {
                 Some(end) if self.steps.end_unit() == Reach::Steps => at = end,
                 Some(_) | None => {
                     self.return_to(mark);
@@ -121,25 +122,63 @@ impl Cutter {
         at
     }
 
+    /// Fills the empty stretch from the start of `text`, including units of [`Reach::Keys`]. Returns the length of the
+    /// added units and their tail. Adds nothing if they do not justify a tail.
+    #[inline(never)]
+    pub(super) fn add_with_tail(&mut self, text: &[u8], database: u16, room: Room) -> Option<(usize, Vec<Step>)> {
+        debug_assert!(self.is_empty() && !self.steps.conditions.limits_memory);
+        let empty = self.begin_unit();
+        let mut tail = Tail::new();
+        let mut at = 0;
+        while at < text.len() && self.has_room(room, at) && tail.has_room() {
+            let mark = self.begin_unit();
+            let Some(end) = self.scan_unit(text, at, database, Some(&mut tail)) else {
+                self.return_to(mark);
+                break;
+            };
+            at = end;
+        }
+        let Some(steps) = tail.finish(self.spans.len()) else {
+            self.return_to(empty);
+            return None;
+        };
+        self.steps.totals.has_split_units = true;
+        Some((at, steps))
+    }
+
     #[inline(always)]
-    fn scan_unit(&mut self, text: &[u8], mut at: usize, database: u16) -> Option<usize> {
+    fn scan_unit(&mut self, text: &[u8], mut at: usize, database: u16, mut tail: Option<&mut Tail>) -> Option<usize> {
         if !text[at..].starts_with(scan::MULTI) {
-            return self.scan_command(text, at, database, StepKind::Command);
+            return self.scan_command(text, at, database, StepKind::Command, tail);
         }
         at += scan::MULTI.len();
         while !text[at..].starts_with(scan::EXEC) {
-            at = self.scan_command(text, at, database, StepKind::InBlock)?;
+            at = self.scan_command(text, at, database, StepKind::InBlock, tail.as_deref_mut())?;
         }
         self.steps.totals.blocks += 1;
         Some(at + scan::EXEC.len())
     }
 
     #[inline(always)]
-    fn scan_command(&mut self, text: &[u8], at: usize, database: u16, kind: StepKind) -> Option<usize> {
+    fn scan_command(
+        &mut self,
+        text: &[u8],
+        at: usize,
+        database: u16,
+        kind: StepKind,
+        tail: Option<&mut Tail>,
+    ) -> Option<usize> {
         let first_arg = self.spans.len();
         let end = scan::command(text, at, &mut self.spans)?;
         let args = Args::new(text, &self.spans[first_arg..], &[]);
-        (self.steps.add(self.routes.find(&args)?, &args, first_arg, database, kind) == Reach::Steps).then_some(end)
+        let route = self.routes.find(&args)?;
+        let step = whole_step(route, &args, first_arg, database, kind);
+        if let Some(tail) = tail
+            && self.steps.add_to_tail(route, &args, step, tail)
+        {
+            return Some(end);
+        }
+        (self.steps.add(route, &args, step) == Reach::Steps).then_some(end)
     }
 
     /// Adds the parsed unit at `text[at]`, if it consists of steps.
@@ -185,7 +224,7 @@ impl Cutter {
         let (mut reach, mut first_arg) = (Reach::Steps, self.spans.len());
         for (args, database) in unit.commands() {
             let route = self.routes.find(&args).ok_or_else(|| self.routes.refusal(&args))?;
-            reach = reach.max(self.steps.add(route, &args, first_arg, database, kind));
+            reach = reach.max(self.steps.add(route, &args, whole_step(route, &args, first_arg, database, kind)));
             first_arg += args.len();
         }
         self.steps.totals.blocks += u64::from(kind == StepKind::InBlock);
@@ -231,6 +270,13 @@ impl Cutter {
     }
 }
 
+/// Returns the step that runs all of a command.
+#[inline(always)]
+fn whole_step(route: &Route, args: &Args<'_>, first_arg: usize, database: u16, kind: StepKind) -> Step {
+    let (first_arg, arg_count) = (first_arg as u32, args.len() as u32);
+    Step { first_arg, arg_count, key: 0, slot: Step::NO_SLOT, command: route.id, database, kind }
+}
+
 /// The steps of the stretch, and the routing that assigns them to shards.
 struct Steps {
     slots: SlotMap,
@@ -259,13 +305,13 @@ impl Steps {
 
     /// Adds the steps of a command, if it consists of steps.
     #[inline(always)]
-    fn add(&mut self, route: &Route, args: &Args<'_>, first_arg: usize, database: u16, kind: StepKind) -> Reach {
-        let (first_arg, arg_count) = (first_arg as u32, args.len() as u32);
-        let step = Step { first_arg, arg_count, key: 0, slot: Step::NO_SLOT, command: route.id, database, kind };
+    fn add(&mut self, route: &Route, args: &Args<'_>, step: Step) -> Reach {
         self.totals.may_fail |= route.may_fail;
         match route.shape {
             Shape::OneKey(index) => self.push_for_key(route, step, args, index.into()),
-            Shape::EachKey(width) if !self.conditions.limits_memory && (arg_count - 1).is_multiple_of(width.into()) => {
+            Shape::EachKey(width)
+                if !self.conditions.limits_memory && (step.arg_count - 1).is_multiple_of(width.into()) =>
+            {
                 for index in (1..args.len()).step_by(width.into()) {
                     self.push_for_key(route, Step { kind: StepKind::Key, ..step }, args, index);
                 }
@@ -280,6 +326,24 @@ impl Steps {
             Shape::Publish | Shape::Node => return Reach::Node,
         }
         Reach::Steps
+    }
+
+    /// Adds a command to `tail` if it belongs there. Returns whether it does.
+    fn add_to_tail(&mut self, route: &Route, args: &Args<'_>, step: Step, tail: &mut Tail) -> bool {
+        let reach = match route.shape {
+            Shape::OneKey(_) | Shape::EachKey(_) => Reach::Steps,
+            Shape::SeveralKeys => self.owner_of_keys(route, args).err().unwrap_or(Reach::Steps),
+            Shape::Publish | Shape::Node => return false,
+        };
+        if reach == Reach::Node || !tail.offer(step, route.command, args, reach == Reach::Keys) {
+            return false;
+        }
+        self.totals.may_fail |= route.may_fail;
+        self.totals.steps += usize::from(route.steps);
+        if route.counts_padding {
+            self.totals.steps += route.padding_steps(args);
+        }
+        true
     }
 
     /// Returns the shard that owns all keys of a command, or else the command's reach.

@@ -2,7 +2,8 @@
 //!
 //! A unit is one command or one MULTI block. Most units are cut into steps that the shards run in parallel
 //! (`cutter.rs`). The virtual client, a connection-less client on shard 0, runs the others (`message.rs`): units
-//! without keys, and those that need keys of several shards together.
+//! without keys, and those that need keys of several shards together. Where the latter are frequent, they form the
+//! tail of a stretch instead (`tail.rs`).
 //!
 //! Invariants
 //! - Stretches and messages are ready in stream order. Nothing follows a message until the virtual client is done.
@@ -19,6 +20,7 @@ mod failures;
 mod message;
 mod precut;
 mod routes;
+mod tail;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -87,6 +89,12 @@ impl Conditions {
         self.limits_memory || self.writes_snapshot
     }
 
+    /// Returns whether several units may borrow their keys together. Backpressure cannot interrupt them then, and the
+    /// changes of borrowed keys are reported only at the end.
+    fn may_share_check_outs(self) -> bool {
+        !self.expects_backpressure() && !self.reports_changes
+    }
+
     /// Returns the size at which any stretch ends.
     fn room(self) -> Room {
         let weight = if self.expects_backpressure() { MAX_WAVE_WEIGHT } else { usize::MAX };
@@ -128,7 +136,7 @@ enum StretchEnd {
     /// Another stretch may follow.
     Boundary,
     NoInput,
-    /// A unit that needs the virtual client.
+    /// A unit that needs the virtual client or a tail.
     VirtualClient,
 }
 
@@ -146,6 +154,8 @@ pub(crate) struct Applier {
     is_full: bool,
     /// The stream offset of the message that the virtual client has not finished, if there is one.
     message_start: Option<u64>,
+    /// The stream offset at which the last stretch with a tail ends.
+    tail_end: u64,
     /// Messages to post, in order.
     pub ready: VecDeque<Ready>,
     /// Slot migration commands found in the stream. They are drained every tick.
@@ -172,6 +182,7 @@ impl Applier {
             max_in_flight_bytes: threshold!(IN_FLIGHT_BYTES).min(Margin::now().max_queue_bytes()),
             is_full: false,
             message_start: None,
+            tail_end: 0,
             ready: VecDeque::new(),
             migration_notes: Vec::new(),
             taken: 0,
@@ -197,6 +208,7 @@ impl Applier {
     pub(crate) fn begin_at(&mut self, offset: u64) {
         debug_assert!(self.is_idle());
         self.taken = offset;
+        self.tail_end = 0;
         self.ack_at = None;
     }
 
@@ -262,10 +274,14 @@ impl Applier {
             }
             self.taken = stream.offset();
             if matches!(end, Ok(StretchEnd::VirtualClient)) {
-                if self.conditions.reports_changes && !self.is_idle() {
+                // The units that arrive while a tail is applied share the round trips of the next one.
+                let awaits_tail = self.outstanding.front().is_some_and(|first| first.start < self.tail_end);
+                if awaits_tail || self.conditions.reports_changes && !self.is_idle() {
                     break;
                 }
-                self.queue_message(stream);
+                if !self.queue_stretch_with_tail(stream) {
+                    self.queue_message(stream);
+                }
             }
             if !stream.migration_notes.is_empty() {
                 self.ready.push_back(Ready::Notes(std::mem::take(&mut stream.migration_notes)));
@@ -335,12 +351,30 @@ impl Applier {
         self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= self.max_in_flight_bytes;
     }
 
+    /// Queues a stretch with a tail that begins at the unit which the stream has found. Returns whether it has.
+    fn queue_stretch_with_tail(&mut self, stream: &mut Stream) -> bool {
+        if self.is_full || !self.conditions.may_share_check_outs() || !stream.may_rescan() {
+            return false;
+        }
+        // The stretch is a whole wave, so its costly commands count only towards the limit on unapplied steps.
+        let room = Room { steps: IN_FLIGHT_UNITS - self.in_flight_steps, ..self.room() };
+        let text = &stream.buffer()[stream.position()..];
+        let Some((bytes, tail)) = self.cutter.add_with_tail(text, stream.database(), room) else { return false };
+        let (stretch, totals) = self.cutter.finish(transit::share(bytes, text[..bytes].to_vec()));
+        let start = stream.offset();
+        let unparsed_bytes = bytes - stream.unit_bytes();
+        stream.consume();
+        stream.consume_scanned(unparsed_bytes);
+        self.taken = stream.offset();
+        self.tail_end = self.taken;
+        self.queue_stretch(start..self.taken, stretch.with_tail(tail), totals);
+        true
+    }
+
     /// Queues the next units that need the virtual client, and those between them.
     fn queue_message(&mut self, stream: &mut Stream) {
         self.message_start = Some(stream.offset());
-        // A block cannot be interrupted by backpressure, and reports the changes of borrowed keys only at its end.
-        let may_share_blocks = !self.conditions.expects_backpressure() && !self.conditions.reports_changes;
-        let mut message = ApplyMessage::new(stream.database(), may_share_blocks);
+        let mut message = ApplyMessage::new(stream.database(), self.conditions.may_share_check_outs());
         let (mut riders, max_riders) = (0, if self.slots().owns_all_slots(0) { 0 } else { MAX_RIDERS });
         let has_tier = crate::tier::get().is_some();
         let mut growing = 0;

@@ -97,16 +97,23 @@ impl Node {
     /// Runs a shard's steps of its next stretch. Returns whether there was one.
     fn execute(&mut self, shard: usize) -> bool {
         let Some(stretch) = self.stretches.get(self.done[shard]) else { return false };
+        let applied = self.done.into_iter().min().expect("shards");
+        if self.stretches.range(applied..self.done[shard]).any(Stretch::has_tail) {
+            return false;
+        }
         for (words, database) in stretch.commands_of(shard) {
             assert!(keys(&words.args()).all(|key| self.applier.slots().shard_of_key(key) == shard));
             run(&mut self.data, &words.args(), database);
         }
         self.done[shard] += 1;
+        if self.done.iter().all(|done| *done >= self.done[shard]) {
+            stretch.tail().iter().for_each(|step| run(&mut self.data, &stretch.args(step), step.database));
+        }
         true
     }
 
     fn catch_up(&mut self) {
-        (0..SHARDS).for_each(|shard| while self.execute(shard) {});
+        while (0..SHARDS).any(|shard| self.execute(shard)) {}
     }
 
     fn report(&mut self) {
@@ -226,6 +233,21 @@ proptest! {
         prop_assert_eq!(&node.data, &expected);
         prop_assert!(node.applier.is_idle());
         prop_assert_eq!(node.applier.failures.count, 0);
+    }
+
+    #[test]
+    fn stretches_with_tails_equal_serial_execution(
+        units in proptest::collection::vec((0u8..200, 0u16..300, 0u16..300), 100..400),
+        part_bytes in 4000usize..20_000,
+    ) {
+        let lines: Vec<_> = units.iter().enumerate().map(|(n, (kind, a, b))| match *kind {
+            0 => format!("MULTI; RENAME k{a} k{b}; APPEND k{b} v{n}; SELECT {}; EXEC", n % 2),
+            1..30 => format!("RENAME k{a} k{b}"),
+            30..50 => format!("MSET k{a} v{n} k{b} w{n}"),
+            50..70 => format!("MULTI; APPEND k{a} v{n}; RENAME k{a} k{b}; APPEND k{b} w{n}; EXEC"),
+            _ => format!("APPEND k{a} v{n}"),
+        }).collect();
+        apply_with_precuts(Node::new(), &encode(&lines.join("; ")), part_bytes, |_| {});
     }
 
     #[test]
@@ -422,9 +444,21 @@ fn commands_with_dependent_keys_share_bounded_blocks() {
     let text = "SET a 1; RENAME a b; SET c 1; MULTI; COPY b a; DEL c; EXEC; FLUSHDB; SET a 2";
     let expected = "SELECT 0; MULTI; RENAME a b; SET c 1; COPY b a; DEL c; EXEC; FLUSHDB; SET a 2";
     assert!(Node::given(Conditions::default(), text).alone == Some(encode(expected)));
+    // The PING prevents a tail.
     let full = "COPY a b REPLACE; ".repeat(message::MAX_SHARED_BLOCK_ARGS / 4);
-    let node = Node::given(Conditions::default(), &format!("{full}RENAME a b"));
+    let node = Node::given(Conditions::default(), &format!("{}RENAME a b", full.replacen("; ", "; PING; ", 1)));
     assert!(node.alone == Some(encode(&format!("SELECT 0; MULTI; {full}EXEC; MULTI; RENAME a b; EXEC"))));
+}
+
+#[test]
+fn only_joint_commands_and_their_dependents_form_the_tail() {
+    let text = ["RENAME a b; SET c xyz; APPEND b xyz"; 50].join("; ");
+    let node = Node::given(Conditions::default(), &text);
+    assert!(node.alone.is_none());
+    assert_eq!((node.stretches[0].step_count(), node.stretches[0].tail().len()), (50, 100));
+    assert!(Node::given(Conditions { writes_snapshot: true, ..Conditions::default() }, &text).alone.is_some());
+    let sparse = format!("RENAME a b{}", "; SET c xyz".repeat(500));
+    assert!(Node::given(Conditions::default(), &sparse).alone.is_some());
 }
 
 #[test]

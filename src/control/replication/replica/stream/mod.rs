@@ -278,6 +278,11 @@ impl Stream {
         self.parsed == self.start && self.parser.is_idle() && self.failed.is_none() && !self.is_closed
     }
 
+    /// Returns whether the caller may [`scan`] the unit that [`Stream::unit`] has found, and the units after it.
+    pub(super) fn may_rescan(&self) -> bool {
+        self.found.is_some() && self.splices.len() == self.consumed_splices && !self.is_closed
+    }
+
     /// Advances past whole units without a SELECT, which the caller has scanned.
     pub(super) fn consume_scanned(&mut self, bytes: usize) {
         debug_assert!(self.may_scan());
