@@ -35,6 +35,7 @@ from harness.programs import (
     require_peer,
     run_script,
 )
+from harness.ratios import format_ratio
 from harness.servers import KEYS, until
 from harness.tables import Row, print_table
 
@@ -73,8 +74,7 @@ def compare(title: str, kind: str, contenders: list[Contender], rounds: int) -> 
             costs[contender.name].append((contender.nodes.cpu_seconds() - before) / totals["Count"] * 1e6)
 
     def first_to(name: str, figures: dict[str, list[float]]) -> str:
-        pairs = zip(figures[contenders[0].name], figures[name], strict=True)
-        return f"{statistics.median(first / own for first, own in pairs):.2f}"
+        return format_ratio(figures[contenders[0].name], figures[name])
 
     return [
         {

@@ -2,7 +2,24 @@
 """Measures the published figures, and rewrites bench/README.md, bench/figures.svg and the headline in README.md.
 
 Each section is written as soon as it is measured. A section that fails, or whose peer or generator is missing, is left
-as it is. Only a failure gives the exit status 1. bench/README.md names the programs and has the methods.
+as it is. Only a failure gives the exit status 1. bench/README.md has the method.
+
+The sections marked * also compare builds, with ratios to the first, and take --only and --skip. Such a run changes no
+page. A BUILD is a binary, a script that execs one, or one quoted argument such as 'VARIABLE=1 BINARY --pin yes':
+
+    bench/report.py old=/usr/bin/basalt new=target/release/basalt unpipelined always --only 'pipeline 1$|80 %'
+
+Programs are taken from these variables, or else from the path:
+
+    REDIS_SERVER, VALKEY_SERVER          Redis 8 and Valkey 9
+    REDIS_BENCHMARK, VALKEY_BENCHMARK    the generators, which are also found beside their servers
+    MEMTIER                              memtier_benchmark
+    POGOCACHE                            for throughput
+    MEMCACHED                            for tier-reads and tier-full
+    REJSON_MODULE, REDISBLOOM_MODULE     the modules' files, for module-*
+
+failover and absence also need nft, tier-data and tier-reads fio, always cc, connections openssl, and quorum
+/dev/net/tun. Each section but container runs in its own network namespace, which needs ip, and root or user namespaces.
 """
 
 import argparse
@@ -21,13 +38,14 @@ from pathlib import Path
 import cache
 import modules
 import scaling
-from harness import applying, ceilings, comparisons
+from harness import applying, ceilings, comparisons, everyday
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
 from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
 from harness.network import absences, streams, syncs
 from harness.pages import ROOT, Pages
 from harness.programs import (
     CPUS,
+    BenchError,
     Kind,
     MissingError,
     Program,
@@ -62,9 +80,10 @@ MISSING = 3
 class Run:
     """One section's measurement. It records the programs and settings that the section uses, for its caption."""
 
-    def __init__(self, build: Program, arguments: argparse.Namespace, stack: ExitStack) -> None:
-        self.build, self.arguments, self.stack = build, arguments, stack
-        self.programs = [build]
+    def __init__(self, builds: list[Program], arguments: argparse.Namespace, stack: ExitStack) -> None:
+        self.builds, self.arguments, self.stack = builds, arguments, stack
+        self.build = builds[0]
+        self.programs = list(builds)
         self.settings: list[str] = []
 
     def peers(self, *kinds: Kind) -> list[Setup]:
@@ -89,18 +108,22 @@ class Run:
             seconds = max(seconds, scaling.SEPARATE_TURN_SECONDS)
             self.settings.append(f"{len(placement.load)} CPUs for the load")
         options = Options(
-            builds=[self.build],
+            builds=self.builds,
             peers=[],
             placement=placement,
             shard_counts=scaling.default_shard_counts(placement),
             rounds=self.rounds(rounds),
             turn_seconds=self.arguments.seconds or (QUICK_TURN_SECONDS if self.arguments.quick else seconds),
             settle_seconds=QUICK_TURN_SECONDS if self.arguments.quick else 2,
-            only=[],
-            skip=[],
+            only=self.arguments.only,
+            skip=self.arguments.skip,
         )
         self.settings.append(f"turns of {options.turn_seconds:g} s")
         return Bench(options, self.stack)
+
+    def beside_peers(self) -> Bench:
+        peers = [setup.program for setup in self.peers(*REDIS_AND_VALKEY)]
+        return Bench(replace(self.bench(11, 0.4, *Generator).options, peers=peers), self.stack)
 
     def cache(self, command: str, program: Program | None = None) -> list[Row]:
         """Runs a scenario of cache.py with its options."""
@@ -178,6 +201,51 @@ def loads(run: Run) -> list[Row]:
             }
         )
     return rows
+
+
+def unpipelined(run: Run) -> list[Row]:
+    """GET and SET at the peak, at equal rates and from one client"""
+    return list(everyday.unpipelined(run.beside_peers()))
+
+
+def epoll(run: Run) -> list[Row]:
+    """the unpipelined loads with Basalt's epoll driver"""
+    return list(everyday.unpipelined(run.beside_peers(), "--io-driver", "epoll"))
+
+
+def many_keys(run: Run) -> list[Row]:
+    """GET and SET of 20 million keys; needs 3 GB per server"""
+    return list(everyday.many_keys(run.beside_peers(), run.amount("keys", 20_000_000, 150_000)))
+
+
+def replica(run: Run) -> list[Row]:
+    """unpipelined SET with a replica"""
+    return list(everyday.replica(run.beside_peers()))
+
+
+def always(run: Run) -> list[Row]:
+    """`appendfsync always` on the disk of TMPDIR, also with 2 ms more per sync"""
+    return list(everyday.always(run.beside_peers()))
+
+
+def quorum(run: Run) -> list[Row]:
+    """SET in a group, beside peers with two replicas and WAIT, also with 1 ms of delay"""
+    return list(everyday.quorum(run.beside_peers()))
+
+
+def large_values(run: Run) -> list[Row]:
+    """SET of 16 KB to 6 MB, also into a full cache"""
+    return list(everyday.large_values(run.beside_peers(), run.amount("MiB of values", 384, 128) << 20))
+
+
+def connections(run: Run) -> list[Row]:
+    """a new connection per request, and TLS clients that have left"""
+    return list(everyday.connections(run.beside_peers()))
+
+
+def two_threads(run: Run) -> list[Row]:
+    """two shards beside the peers at `io-threads 2`"""
+    return list(everyday.two_threads(run.beside_peers()))
 
 
 def memory(run: Run) -> list[Row]:
@@ -378,11 +446,13 @@ def module_waits(run: Run) -> list[Row]:
     return modules.waits(replace(run.with_modules(), megabytes=run.amount("MB", 100, 8), wait_rounds=run.rounds(3)))
 
 
+SIDE_BY_SIDE = unpipelined, epoll, many_keys, replica, always, quorum, large_values, connections, two_threads, apply
 # The sections that the headline quotes come first, so that an interrupted run has renewed them.
 SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
-        *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
+        *(throughput, loads, memory, failover, groups, latency, shards, serial, visits),
+        *SIDE_BY_SIDE,
         *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
         *(tier_data, tier_reads, tier_costs, tier_full, tier_disturbed, tier_edits),
@@ -390,36 +460,57 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
 }
 
 
-def renew(name: str, build: Program, arguments: argparse.Namespace, pages: Pages) -> None:
+def renew(name: str, builds: list[Program], arguments: argparse.Namespace, pages: Pages | None) -> None:
     """Runs in a process of its own, so that a section's namespace, packet filter and CPU affinity end with it."""
     try:
         # The container listens in the engine's namespace.
         if name != "container":
             isolate_network()
         with ExitStack() as stack:
-            run = Run(build, arguments, stack)
+            run = Run(builds, arguments, stack)
             rows = SECTIONS[name](run)
     except MissingError as error:
         print(f"The section {name} is left as it is: {error}.\n")
         sys.exit(MISSING)
+    if not rows:
+        raise BenchError("nothing was measured; check --only and --skip")
     text = f"{format_table(rows)}\n\n{run.caption()}"
     print(text, end="\n\n")
-    pages.publish(name, text)
+    if pages:
+        pages.publish(name, text)
+
+
+def parse_named_build(text: str) -> Program:
+    """Parses `[NAME=]BUILD`. Unlike a variable, a name starts with a lower-case letter."""
+    named = re.fullmatch(r"([a-z][\w.+-]*)=(.+)", text)
+    return parse_build(named[1], named[2]) if named else parse_build("Basalt", text)
 
 
 def parse_arguments() -> argparse.Namespace:
-    epilog = "sections:\n" + "\n".join(f"  {name:17}{section.__doc__}" for name, section in SECTIONS.items())
+    marked = [name for name, section in SECTIONS.items() if section in SIDE_BY_SIDE]
+    lines = (f"{'*' * (name in marked):2}{name:17}{section.__doc__}" for name, section in SECTIONS.items())
+    epilog = "\n".join(["sections:", *lines])
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("build", metavar="BINARY")
-    add("sections", metavar="SECTION", nargs="*", default=list(SECTIONS), help="default: all")
+    add("build", metavar="[NAME=]BUILD", help="further builds need a NAME, in lower case")
+    add("sections", metavar="SECTION", nargs="*", default=[], help="default: all")
+    add("--print", action="store_true", help="change no page")
+    add("--only", type=scaling.pattern, action="append", default=[], help="only loads that match this regular expression")
+    add("--skip", type=scaling.pattern, action="append", default=[], help="no servers that match this regular expression")
     add("--quick", action="store_true", help=f"a short trial that writes to {QUICK_FOLDER.relative_to(ROOT)}")
     add("--rounds", type=scaling.positive, help="the number of rounds, instead of each section's own")
     add("--seconds", type=float, help="the length of a turn, in the sections whose caption names one")
     arguments = parser.parse_intermixed_args()
+    arguments.builds = [arguments.build, *(word for word in arguments.sections if "=" in word)]
+    is_comparison = len(arguments.builds) > 1 or arguments.only or arguments.skip
+    arguments.print = arguments.print or is_comparison
+    possible = marked if is_comparison else list(SECTIONS)
+    arguments.sections = [word for word in arguments.sections if "=" not in word] or possible
     for name in arguments.sections:
         if name not in SECTIONS:
             parser.error(f"there is no section '{name}'; choose from {', '.join(SECTIONS)}")
+        if name not in possible:
+            parser.error(f"several builds, --only and --skip need one of the sections {', '.join(marked)}")
     if arguments.seconds is not None and arguments.seconds <= 0:
         parser.error("--seconds must be positive")
     return arguments
@@ -427,18 +518,23 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
-    build = parse_build("Basalt", arguments.build)
-    pages = Pages(QUICK_FOLDER if arguments.quick else ROOT, arguments.sections)
-    outcomes: dict[int | None, str] = {0: "renewed", MISSING: "left: a program is missing"}
+    builds = list(map(parse_named_build, arguments.builds))
+    if len({build.name for build in builds}) < len(builds):
+        raise BenchError("two builds have the same name")
+    publishes = not arguments.print and builds[0].name == "Basalt"
+    pages = Pages(QUICK_FOLDER if arguments.quick else ROOT, arguments.sections) if publishes else None
+    outcomes: dict[int | None, str] = {0: "renewed" if pages else "measured", MISSING: "left: a program is missing"}
     rows = []
     for name in arguments.sections:
         print(f"## {name}\n", flush=True)
         began = time.monotonic()
-        with forked(partial(run_script, partial(renew, name, build, arguments, pages))) as process:
+        with forked(partial(run_script, partial(renew, name, builds, arguments, pages))) as process:
             process.join()
         outcome = outcomes.get(process.exitcode, "FAILED")
         rows.append({"section": name, "outcome": outcome, "seconds": f"{time.monotonic() - began:.0f}"})
-    print(f"{format_table(rows)}\n\nThe figures are in {pages.figures}.")
+    print(format_table(rows))
+    if pages:
+        print(f"\nThe figures are in {pages.figures}.")
     sys.exit(1 if any(row["outcome"] == "FAILED" for row in rows) else 0)
 
 

@@ -1,6 +1,10 @@
 """The scenario that measures how fast a replica applies a stream that has piled up.
 
 The script is the primary, so every replica gets the same bytes and none waits for them.
+
+The stream has no frames that shards could parse. A turn ends when the replica acknowledges the last of them. Rates
+and CPU times are per command or block, and "serial CPU" is the part of the control executor. `COPY` stands for the
+commands that may need keys of two shards together.
 """
 
 import random
@@ -113,7 +117,7 @@ def apply(bench: Bench) -> None:
 
 def rates(bench: Bench, others: list[Setup]) -> list[Row]:
     options, rows = bench.options, []
-    titles = [title for title in STREAMS if not options.only or any(only.search(title) for only in options.only)]
+    titles = [title for title in STREAMS if options.selects(title)]
     setups = [*builds(options, *SHARD_COUNTS), *others] if titles else []
     replicas = [Replica(bench, setup) for setup in setups if not any(skip.search(setup.name) for skip in options.skip)]
     for title in titles:

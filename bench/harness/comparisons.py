@@ -1,4 +1,13 @@
-"""The scenarios that compare Basalt with its peers."""
+"""The scenarios that compare Basalt with its peers.
+
+With fewer than 8 CPUs, the servers and the load share all of them. Then `shards` runs 1 to 16 shards under 200
+connections, and the peers keep their defaults. With 8 or more, the load gets half of the CPUs, with a thread of 50
+connections on each. The shard counts then double up to the other half, and the peers run with the same numbers of
+`io-threads` or threads. Basalt is compared with the fastest Redis or Valkey that has no more threads.
+
+A hop between shards costs more far from saturation, where each batch needs a wake-up. Pipelined scripts cost more on
+two shards, because they lock and borrow the other shard's keys.
+"""
 
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -6,6 +15,7 @@ from dataclasses import replace
 
 from .loads import CROSSING_LOADS, EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, REPLICATED_SET, SYNCED_SET, Load
 from .programs import Kind
+from .ratios import format_ratio
 from .servers import Setup
 from .tables import Row, print_table
 from .turns import Bench, Figure, Options, Series, Turn
@@ -35,7 +45,7 @@ def fastest(results: Sequence[Series]) -> Series | None:
 
 
 def ratio(series: Series, reference: Series | None, figure: Figure) -> str:
-    return f"{series.ratio(reference, figure):.2f}" if reference else ""
+    return format_ratio(map(figure, series.turns), map(figure, reference.turns)) if reference else ""
 
 
 def compare(bench: Bench, load: Load, setups: Sequence[Setup]) -> None:

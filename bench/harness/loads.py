@@ -75,7 +75,7 @@ class Load:
             return [*f"-h {HOST} -p {port} -q {shape}".split(), *self.overrides, *self.words]
         shape = f"-t {self.threads} -c {self.connections_per_thread} --pipeline {self.pipeline} -d {len(VALUE)}"
         keys = f"--key-prefix {KEY_PREFIX} --key-minimum {FIRST_KEY} --key-maximum {FIRST_KEY + KEYS - 1}"
-        options = f"-s {HOST} -p {port} {shape} {keys} --distinct-client-seed --test-time {ENDLESS_SECONDS}".split()
+        options = f"-s {HOST} -p {port} {shape} {keys} --distinct-client-seed --test-time={ENDLESS_SECONDS}".split()
         options += self.overrides
         return [*options, "--command", " ".join(self.words).replace(KEY, "__key__")] if self.words else options
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from .plot import Panel, plot
 from .programs import BenchError
+from .ratios import TIE, parse_ratio, without_spread
 from .tables import Row, format_table, parse_table
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -37,8 +38,11 @@ def comparison(row: Row) -> Row:
 
     def ratio(column: str) -> str:
         text = row.get(column, "")
-        is_loss = text and (float(text) < 1 if column.startswith("rate") else float(text) > 1)
-        return f"**{text}**" if is_loss else text
+        if not text or text.endswith(TIE):
+            return without_spread(text)
+        value = parse_ratio(text)
+        is_loss = value < 1 if column.startswith("rate") else value > 1
+        return f"**{value:.2f}**" if is_loss else f"{value:.2f}"
 
     return {
         "load": row["load"],

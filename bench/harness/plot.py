@@ -4,13 +4,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from html import escape
 
+from .ratios import parse_ratio, without_spread
 from .tables import Row
 
 COLOURS = "#1f5f8b", "#e0a040"
 # Lengths in pixels.
 LABELS_WIDTH = 380
 BARS_WIDTH = 420
-VALUES_WIDTH = 50
+VALUES_WIDTH = 70
 LEGEND_WIDTH = 240
 BAR_HEIGHT = 14
 GAP = 10
@@ -34,7 +35,7 @@ def bar(x: float, top: float, width: float, colour: str) -> str:
 
 def plot(panels: Sequence[Panel]) -> str:
     cells = (row[column] for panel in panels for row in panel.rows for column in panel.legend)
-    unit = BARS_WIDTH / max(1, *map(float, filter(None, cells)))
+    unit = BARS_WIDTH / max(1, *map(parse_ratio, filter(None, cells)))
     shapes, y = [], GAP
     for panel in panels:
         shapes.append(text(GAP, y, panel.title, ' font-size="15" font-weight="bold"'))
@@ -44,11 +45,12 @@ def plot(panels: Sequence[Panel]) -> str:
             shapes += bar(x, y, BAR_HEIGHT, COLOURS[number]), text(x + BAR_HEIGHT + 4, y, caption)
         top = y = y + BAR_HEIGHT + GAP
         for row in panel.rows:
-            bars = [(row[column], colour) for column, colour in zip(panel.legend, COLOURS, strict=True) if row[column]]
+            bars = [(row[column], colour) for column, colour in zip(panel.legend, COLOURS) if row[column]]
             middle = y + (len(bars) - 1) * BAR_HEIGHT / 2
             shapes.append(text(LABELS_WIDTH - GAP, middle, row["load"], ' text-anchor="end"'))
             for cell, colour in bars:
-                shapes += bar(LABELS_WIDTH, y, float(cell) * unit, colour), text(LABELS_WIDTH + BARS_WIDTH + GAP, y, cell)
+                shapes.append(bar(LABELS_WIDTH, y, parse_ratio(cell) * unit, colour))
+                shapes.append(text(LABELS_WIDTH + BARS_WIDTH + GAP, y, without_spread(cell)))
                 y += BAR_HEIGHT
             y += GAP
         shapes.append(f'<path d="M{LABELS_WIDTH + unit:.1f} {top - 4}V{y}" stroke="black" stroke-dasharray="3"/>')

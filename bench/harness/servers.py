@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
@@ -110,6 +110,9 @@ class Setup:
             return self.program.name
         unit = "shard" if self.program.kind is Kind.BASALT else "thread"
         return f"{self.program.name}, {self.threads} {unit}{'s' * (self.threads > 1)}"
+
+    def with_options(self, *options: str) -> "Setup":
+        return replace(self, program=replace(self.program, options=(*self.program.options, *options)))
 
     def command(self, port: int, folder: str) -> list[str]:
         program, threads = self.program, str(self.threads)

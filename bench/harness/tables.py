@@ -7,8 +7,10 @@ Row = dict[str, str]
 
 
 def format_table(rows: Sequence[Row]) -> str:
-    """Leaves out columns without any content."""
-    headings = [heading for heading in rows[0] if any(row[heading] for row in rows)]
+    """Leaves out columns without any content. A row may lack some headings."""
+    blank = {heading: "" for row in rows for heading in row}
+    rows = [blank | row for row in rows]
+    headings = [heading for heading in blank if any(row[heading] for row in rows)]
     widths = [max(len(heading), *(len(row[heading]) for row in rows)) for heading in headings]
     lines = [headings, ["-" * width for width in widths], *([row[heading] for heading in headings] for row in rows)]
     return "\n".join(f"| {' | '.join(map(str.ljust, cells, widths))} |" for cells in lines)

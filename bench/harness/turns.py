@@ -2,6 +2,9 @@
 
 Each server has its own generator, which stays connected and is stopped by a signal between turns. Counters are read
 only while the generator is stopped and the server is idle, so the requests and the CPU time of a turn match.
+
+A turn should span many round trips, so raise --seconds for loads below about 100 000 requests per second at 200
+connections and pipeline 16. Percentiles, and the split into user and system time, pool all rounds.
 """
 
 import os
@@ -146,6 +149,9 @@ class Options:
     only: list[re.Pattern[str]]
     skip: list[re.Pattern[str]]
 
+    def selects(self, title: str) -> bool:
+        return not self.only or any(pattern.search(title) for pattern in self.only)
+
 
 class Bench:
     """Measures loads. It starts a server when a load first needs it, and stops all servers when `stack` closes."""
@@ -157,7 +163,7 @@ class Bench:
     def measure(self, load: Load, setups: Sequence[Setup], with_probe: bool = False) -> list[Series]:
         """Returns a series for each server that is selected and can run the load, or none if the load is left out."""
         options = self.options
-        if options.only and not any(pattern.search(load.title) for pattern in options.only):
+        if not options.selects(load.title):
             return []
         if not (generator := load.generator.path()):
             variable, file, _ = load.generator.value

@@ -11,4 +11,5 @@ if [ ! -e "$packages/complete" ]; then
     touch "$packages/complete"
 fi
 PYTHONPATH=$packages python3 -B bench/test_sweep.py
+python3 -B bench/test_ratios.py
 PYTHONPATH=$packages exec python3 tests/deploy/schemas.py "$packages"

@@ -8,6 +8,7 @@ from dataclasses import replace
 from statistics import median
 
 from ..programs import Kind, Program
+from ..ratios import format_ratio
 from ..servers import HOST, Server, until
 from ..tables import Row
 from .common import PIPELINE, random_keys, start_node, stream_offset, write
@@ -93,6 +94,6 @@ def stream_cost(programs: Sequence[Program], rounds: int) -> list[Row]:
                     primary.connection.ask("CONFIG", "SET", "repl-compression", setting)
                     costs[setting].append(cpu_us_per_write(primary, replica, kind))
             cells = {f"CPU µs with {setting}": f"{median(own):.2f}" for setting, own in costs.items()}
-            ratio = median(on / off for on, off in zip(costs["yes"], costs["no"], strict=True))
-            rows.append({"values": kind, **cells, "ratio": f"{ratio:.2f}"})
+            ratio = format_ratio(costs["yes"], costs["no"])
+            rows.append({"values": kind, **cells, "ratio": ratio})
     return rows

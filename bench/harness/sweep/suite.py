@@ -1,4 +1,16 @@
-"""Runs benchmark specifications on Basalt and its peers, and ranks them by CPU time over the better peer's."""
+"""Runs benchmark specifications on Basalt and its peers, and ranks them by CPU time over the better peer's.
+
+Each specification gets new servers, which take turns of 0.06 s (`--seconds`), or up to eight times that for a long
+mix of commands. The balancer stays on. `--settle 2` lets it choose under an unbroken load first.
+
+The preload is cut to 20 000 keys or elements (`--keys`), and to fewer above 400 bytes per request. The key ranges
+shrink by the same factor, which keeps the share of misses. A load without a preload keeps its range, so it mostly
+creates keys. One thread drives at most 50 connections, each with its own seed. The ratios therefore say little about
+memory latency or thousands of connections.
+
+Skipped specifications are listed with the reason: a malformed file; an error reply from any server; a fixed number of
+requests that the turns exceed; or the need for a cluster, replicas, `maxmemory`, a download or other generators.
+"""
 
 import hashlib
 import re
@@ -13,6 +25,7 @@ from pathlib import Path
 from statistics import geometric_mean
 
 from ..comparisons import REDIS_AND_VALKEY, builds, cheapest, of_kind, peers
+from ..comparisons import ratio as ratio_cell
 from ..loads import ENDLESS_SECONDS, Generator, Load
 from ..programs import BenchError, Kind, MissingError, ReplyError, running
 from ..servers import HOST, Server, encode, start_empty, until
@@ -55,13 +68,15 @@ class Result:
     peer: Series
     # The ratio of each of Basalt's setups, by name.
     ratios: dict[str, float]
+    # Those ratios with their spreads.
+    cells: Row
 
     def row(self) -> Row:
         mix = self.client.commands
         commands = (f"{times} x " * (times > 1) + shorten(one_line(text).replace("__", "")) for text, times in mix)
         return {
             "specification": self.name,
-            **{server: f"{ratio:.2f}" for server, ratio in self.ratios.items()},
+            **self.cells,
             "better peer": self.peer.name,
             "its CPU µs": f"{self.peer.median(Turn.cpu_us):.2f}",
             "connections": str(self.client.connections),
@@ -123,7 +138,8 @@ def measure(options: Options, name: str, specification: Specification) -> Result
     peer = cheapest(of_kind(measured, *REDIS_AND_VALKEY))
     assert peer
     ratios = {series.setup.name: series.ratio(peer, Turn.cpu_us) for series in of_kind(measured, Kind.BASALT)}
-    return Result(name, client, peer, ratios)
+    cells = {series.setup.name: ratio_cell(series, peer, Turn.cpu_us) for series in of_kind(measured, Kind.BASALT)}
+    return Result(name, client, peer, ratios, cells)
 
 
 def prepare(server: Server, specification: Specification, load_cpus: Sequence[int]) -> None:

@@ -1,4 +1,9 @@
-"""What the tier costs the clients of hot keys, and how much it writes."""
+"""What the tier costs the clients of hot keys, and how much it writes.
+
+One client pauses 0.5 ms between GETs of 100 hot keys, while `DEBUG TIER-FAULTS` delays the disk by 10 ms. The other
+readers send evenly spaced GETs at idle priority; those of hot keys are the control. Percentiles are medians over the
+rounds. Written bytes are counted without the delay, after the file has filled once.
+"""
 
 import os
 import random
@@ -11,6 +16,7 @@ from itertools import cycle
 from statistics import median, quantiles
 
 from ..programs import BenchError, Program, forked
+from ..ratios import format_ratio
 from ..servers import Connection, Server, encode
 from ..tables import Row
 from ..turns import PROBE_PAUSE_SECONDS
@@ -95,14 +101,14 @@ def latencies(server: Server, size: Size, rounds: int, seconds: int) -> Iterator
 
 def summarise(turns: dict[str, list[Turn]], others_heading: str, cold_heading: str) -> Iterator[Row]:
     for name, own in turns.items():
-        ratios = (turn.p99_ms / alone.p99_ms for turn, alone in zip(own, turns["alone"], strict=True))
+        ratio = format_ratio((turn.p99_ms for turn in own), (turn.p99_ms for turn in turns["alone"]))
         yield {
             "load": f"hot GETs {name}",
             others_heading: f"{median(turn.others_rate for turn in own):.0f}",
             cold_heading: f"{median(turn.cold_rate for turn in own):.0f}",
             "p50 ms": f"{median(turn.p50_ms for turn in own):.3f}",
             "p99 ms": f"{median(turn.p99_ms for turn in own):.3f}",
-            "p99 to alone": f"{median(ratios):.2f}",
+            "p99 to alone": ratio,
         }
 
 

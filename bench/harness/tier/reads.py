@@ -1,4 +1,10 @@
-"""Compares GETs of mostly cold values with memcached's extstore, and with the disk's random reads."""
+"""Compares GETs of mostly cold values with memcached's extstore, and with the disk's random reads.
+
+`memtier_benchmark` runs in alternating turns; Zipf's exponent is 1. memcached's extstore has the same limits and 4
+I/O threads. It evicts under a load at full speed, so it gets 40 000 SETs per second, with `ext_item_age=0` until the
+load ends. A lower `ext_recache_rate` during the warm-up returns its hot values to memory. "Cold" GETs are served from
+the file, which for extstore includes the page cache.
+"""
 
 import json
 import os
@@ -16,6 +22,7 @@ from ..hosts import ask
 from ..loads import Generator
 from ..network.syncs import memory_limit
 from ..programs import CPUS, BenchError, Kind, MissingError, Program, find, running
+from ..ratios import format_ratio
 from ..servers import HOST, Server, Setup, free_port, until
 from ..tables import Row
 from .common import PREFIX, VALUE_BYTES, Nodes, Size, batches, fio, fio_file, key, memory, value, write
@@ -106,7 +113,7 @@ def figures(turns: list[Turn], extstore: list[Turn], disk_rate: float) -> Row:
     rate = median(turn.rate for turn in turns)
     return {
         "thousand/s": f"{rate / 1000:.1f}",
-        "to extstore": f"{median(ours.rate / theirs.rate for ours, theirs in zip(turns, extstore, strict=True)):.2f}",
+        "to extstore": format_ratio((turn.rate for turn in turns), (turn.rate for turn in extstore)),
         "of fio's": f"{rate / disk_rate:.0%}",
         "CPU µs": f"{median(turn.cpu_us for turn in turns):.1f}",
         "hits": f"{median(turn.hit_share for turn in turns):.1%}",

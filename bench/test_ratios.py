@@ -1,0 +1,29 @@
+"""Tests how ratios and their spreads are computed and published."""
+
+import unittest
+
+from harness.pages import comparison
+from harness.plot import Panel, plot
+from harness.ratios import CPU, RATE, format_ratio, summarize
+
+
+class Ratios(unittest.TestCase):
+    def test_a_difference_within_the_spread_is_a_tie(self) -> None:
+        self.assertEqual(format_ratio([9, 10.5, 11], [10] * 3), "1.05 (0.90-1.10) tie")
+
+    def test_one_outlier_in_five_rounds_makes_no_tie(self) -> None:
+        self.assertEqual(format_ratio([6, 7, 8, 9, 30], [10] * 5), "0.80 (0.70-0.90)")
+
+    def test_each_figure_has_its_own_better_peer(self) -> None:
+        figures = {"old": (4, 10), "new": (1, 20), "Redis": (2, 10), "Valkey": (3, 40)}
+        new = summarize({name: [{CPU: cpu, RATE: rate}] for name, (cpu, rate) in figures.items()}, "old")[1]
+        self.assertEqual((new["CPU ratio"], new["rate ratio"], new["CPU to old"]), ("0.50", "0.50", "0.25"))
+
+    def test_the_headline_and_the_plot_show_a_tie(self) -> None:
+        row = {"load": "GET", RATE: "1", "rate ratio": "0.90 (0.80-0.95)", "CPU ratio": "1.05 (0.90-1.10) tie"}
+        self.assertEqual((comparison(row)["rate"], comparison(row)["CPU"]), ("**0.90**", "1.05 tie"))
+        self.assertIn(">1.05 tie<", plot([Panel("", [row], {"CPU ratio": ""})]))
+
+
+if __name__ == "__main__":
+    unittest.main()
