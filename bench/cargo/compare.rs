@@ -1,0 +1,5 @@
+//! Runs `bench/compare.py`.
+
+mod forward;
+
+use forward::main;

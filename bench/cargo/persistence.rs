@@ -1,0 +1,5 @@
+//! Runs `bench/persistence.py`.
+
+mod forward;
+
+use forward::main;

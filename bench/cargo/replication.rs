@@ -1,0 +1,5 @@
+//! Runs `bench/replication.py`.
+
+mod forward;
+
+use forward::main;
