@@ -1,4 +1,10 @@
-"""Measures a cluster of groups, for the `cluster-*` sections of report.py. bench/README.md has the method."""
+"""Measures a cluster of groups, for the `cluster-*` sections of report.py. bench/README.md has the method.
+
+In `growth`, `memtier_benchmark --cluster-mode` overwrites keys at up to the given rate per shard; the higher one
+saturates both CPUs. Another client increments 100 counters in turn, and gives the longest wait, as a median of the
+rounds, and the lost writes. Basalt runs `basalt add-group` and `basalt remove-group`. Valkey's fourth shard is always
+a member, and its three `CLUSTER MIGRATESLOTS` run at once. The time ends when the sources have deleted their keys.
+"""
 
 import multiprocessing
 import statistics

@@ -3,6 +3,9 @@
 
 It prints Markdown tables. REDIS_SERVER names Redis 8, and REJSON_MODULE and REDISBLOOM_MODULE name the modules' files.
 Without them only Basalt is measured. REDIS_BENCHMARK names the generator, if it is not beside Redis or on the path.
+
+Both servers and the client share the CPUs, so the waits include the time that a loading replica takes from the
+others.
 """
 
 import argparse

@@ -1,9 +1,21 @@
 #!/usr/bin/env python3
 """Compares two builds of Basalt on CPU time per request, p99 and peak memory, and lists what got worse.
 
-It prints Markdown tables, and exits with 1 if something got worse; bench/README.md has the method. OLD and NEW are
+It prints Markdown tables, and exits with 1 if something got worse. OLD and NEW are
 binaries, or quoted arguments such as 'target/release/basalt --pin yes'. REDIS_BENCHMARK and MEMTIER name generators
 that are not on the path. --only takes a regular expression and ignores case.
+
+Allow six minutes on two idle CPUs. It needs `redis-benchmark`, `openssl` and a `memtier_benchmark` with TLS.
+
+A round starts both builds anew, and gives each four alternating turns of 0.12 s (`--seconds`). A change is the median
+of the rounds' changes. p99 is that of a further client, without TLS, which pauses 0.5 ms between GETs. Peak memory is
+`VmHWM` less `RssFile`. Throughput is shown but not judged, because the generator often limits it.
+
+Each case gets three rounds (`--rounds`). While one of its figures looks more than 3 % worse, it gets as many again,
+at most twice. A figure that still looks worse must also pass a sign test at the 2 % level: 8 of 9 rounds are worse.
+Otherwise it is listed as "undecided", as it always is with `--rounds 1`. Short turns make p99 and the cases with 63
+shards noisy, so even equal builds have undecided figures, and sometimes a worse one. Settle those with more rounds
+and longer turns.
 """
 
 import argparse

@@ -66,7 +66,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--only", type=pattern, action="append", default=[], help="only loads whose title contains this; repeatable")
     add("--skip", type=pattern, action="append", default=[], help="no servers whose name contains this; repeatable")
     add("--rounds", type=positive, default=7, help="turns for each server and load (default: %(default)s)")
-    add("--seconds", type=float, help="the length of a turn")
+    add("--seconds", type=float, help="the length of a turn (default: 0.12 to 3, by scenario and machine)")
     add("--settle", type=float, default=2, help="seconds for the balancer to choose; 0 leaves it on (default: 2)")
     add("--shards", metavar="N,N", type=counts, help="the shard counts of the scenarios shards and serial")
     add("--load-cpus", metavar="N", type=int, help="CPUs reserved for the load; with 0 all CPUs are shared")

@@ -4,6 +4,11 @@
 It prints Markdown tables; bench/README.md has the method. BUILD is a binary of Basalt, or one quoted argument such as
 'target/release/basalt --io-driver epoll'. REDIS_SERVER, VALKEY_SERVER and MEMTIER name programs that are not on the
 path. --only takes a regular expression and ignores case.
+
+Turns are short, so repeat an outlier with more rounds.
+
+For `specs`, FOLDER is redis_benchmarks_specification/test-suites in a clone of redis/redis-benchmarks-specification.
+It needs Redis, Valkey, memtier_benchmark and PyYAML.
 """
 
 import argparse

@@ -1,4 +1,19 @@
-"""The scenario that measures the work that more shards cannot divide, and the ceilings that follow from it."""
+"""The scenario that measures the work that more shards cannot divide, and the ceilings that follow from it.
+
+The primary's control executor merges, sends and appends, and the replica's parses the stream. The file threads are
+all threads that are neither shards nor the control executor, including the one that prepares memory pages.
+
+At the rate of two shards, most of a stage's time goes to about one wake-up per millisecond, which a saturated stage
+does not need. So "CPU µs" and the ceiling come from a second pair of nodes, on which work piles up. The primary's
+control executor is suspended with `ptrace` until the end of each turn, and the replica's runs only while its shards
+are idle.
+
+These ceilings are estimates. They include the kernel's work for both ends of a loopback connection, but not the time
+that a stage waits for another thread.
+
+The counters that order log batches and sequenced commands are shared by all shards. Each is changed once per batch or
+bundle, not per request. Contention for them cannot be measured on two CPUs.
+"""
 
 from dataclasses import replace
 from statistics import linear_regression

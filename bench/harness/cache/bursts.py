@@ -1,4 +1,8 @@
-"""A full cache in a control group, under bursts of many small or a few large requests and replies."""
+"""A full cache in a control group, under bursts of many small or a few large requests and replies.
+
+In `crowd`, 2000 clients each send 20 KB at once, during a full sync and saves. A node reduces its shards to fit: 63
+run with `--limits 1152 --maxmemory 128mb`.
+"""
 
 import os
 import selectors

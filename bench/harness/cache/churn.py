@@ -1,4 +1,8 @@
-"""The load that fragments memory: values of shifting sizes under eviction, some hot keys, and slow readers."""
+"""The load that fragments memory: values of shifting sizes under eviction, some hot keys, and slow readers.
+
+Four pipelining writers replace the data again and again, with values from 30 bytes to 300 KB. A twentieth of the keys
+is read and so stays, and twelve clients read large replies slowly.
+"""
 
 import random
 import time

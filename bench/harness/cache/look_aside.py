@@ -1,4 +1,9 @@
-"""A paced look-aside load from thousands of clients, on a primary and a replica that each have a control group."""
+"""A paced look-aside load from thousands of clients, on a primary and a replica that each have a control group.
+
+It has five types, mixed sizes, TTLs, MGETs, blocks, and a skewed working set of 2.5 times `maxmemory`. The primary
+and a replica each have a control group and the default save points. After `--warm-up` minutes, no minute's hit rate
+may be 2 points below the median, and resident memory may grow by 3 %. It needs root.
+"""
 
 import random
 import time

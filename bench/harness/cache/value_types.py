@@ -1,4 +1,8 @@
-"""Resident memory for every value type, while the size of its elements shifts under eviction."""
+"""Resident memory for every value type, while the size of its elements shifts under eviction.
+
+Each type fills many keys of one element, and a few large keys. One writer fills `maxmemory` once per element size,
+from 30 bytes to 700 KB, under random eviction.
+"""
 
 import base64
 import random

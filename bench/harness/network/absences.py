@@ -1,4 +1,8 @@
-"""How long a node needs to catch up after a partition."""
+"""How long a node needs to catch up after a partition.
+
+A packet filter makes the partition, so the time includes the pause before TCP's next retransmission. The deposed
+primary has a write that its group lacks.
+"""
 
 import time
 from collections import Counter

@@ -1,4 +1,9 @@
-"""The values, writers and replicas that the network scenarios share."""
+"""The values, writers and replicas that the network scenarios share.
+
+Both nodes, the relay and the writer share all CPUs. The writer overwrites random keys at pipeline 200, with customer
+records of 1 KB of JSON unless a table says otherwise. It makes up for at most 50 ms of a stall. A replica has "caught
+up" when it is less than 0.25 s behind. After a sync or an absence, Basalt's digests must be equal.
+"""
 
 import multiprocessing
 import random

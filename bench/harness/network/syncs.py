@@ -1,4 +1,8 @@
-"""Full syncs beside writers: over a long link, and with little memory."""
+"""Full syncs beside writers: over a long link, and with little memory.
+
+CPU time is that of both nodes and their forks. In `sync` the peers have no output limit. In `limited_sync` they have
+their default, and each node has three quarters of its cgroup as `maxmemory`, with `allkeys-lru`.
+"""
 
 import math
 import tempfile

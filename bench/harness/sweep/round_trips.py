@@ -1,6 +1,9 @@
 """Finds the commands that wait for another thread once per request, although they arrive in a pipeline.
 
 One connection sends the requests, so the requests of other clients cannot share a message and hide the wait.
+
+A batched pipeline needs about 0.1 messages between threads per request, and a command with more than 0.5 is listed as
+having a "hidden round trip". Data commands without a sample, such as `FLUSHALL`, are listed as skipped.
 """
 
 import hashlib

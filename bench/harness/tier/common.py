@@ -1,4 +1,10 @@
-"""The data, the nodes and the disk's own rates, which the tier's scenarios share."""
+"""The data, the nodes and the disk's own rates, which the tier's scenarios share.
+
+Values are 2 KiB of random bytes, derived from the key. Each node has `allkeys-lru`, a cgroup of `maxmemory` plus 256
+MiB, and a tier of 11 GiB per 5 GB of values. All nodes share the CPUs and the disk of `TMPDIR`, which needs 55 GB.
+`fio` uses direct I/O on a file as large as the data. Its "copy" reads and writes equal amounts at once, as a restart
+or a sync on one disk does.
+"""
 
 import json
 import random

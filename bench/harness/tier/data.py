@@ -1,4 +1,9 @@
-"""Loads more data than fits in memory once, and passes it through a restart, a sync, a failover and a transfer."""
+"""Loads more data than fits in memory once, and passes it through a restart, a sync, a failover and a transfer.
+
+MB/s counts the data once, although a transfer writes three copies. CPU time is the nodes' sum, and `VmHWM` their
+maximum. Bytes per cold key are `MEMORY USAGE` less the name. The figure in brackets includes all growth of
+`used_memory` that hot keys do not explain.
+"""
 
 import os
 import random

@@ -1,4 +1,20 @@
-"""Runs the look-aside load beside a replica, saves, slow readers and a frozen disk, and watches the stored bytes."""
+"""Runs the look-aside load beside a replica, saves, slow readers and a frozen disk, and watches the stored bytes.
+
+At the end, all values on the replica are compared too. A node that dies, closes the load's connection or is silent
+for 30 s stops the run, and the table says so.
+
+Phase "saves" (12 s): Both nodes save every 5 s. From here on, four clients each request 200 keys, read 160 KiB/s, and
+reconnect every 12 s.
+
+Phase "freeze" (12 s): `DEBUG TIER-FAULTS` holds both tiers' I/O until the phase ends. That stalls the load, so
+another client offers up to `maxmemory` of new keys.
+
+Phase "recovery" (until the load ends, and at least 12 s): The saves resume.
+
+A warm-up first stores 1.5 times the file. "Stored" bytes are the data in RAM plus `tier_values_bytes`, sampled ten
+times per second. A "fall" is measured from the highest earlier sample, so a second full sync counts as one on the
+replica.
+"""
 
 import random
 import signal

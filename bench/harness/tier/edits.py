@@ -1,4 +1,11 @@
-"""What scripts, MULTI blocks and edits of cold keys cost the clients of hot keys, while the disk is slow."""
+"""What scripts, MULTI blocks and edits of cold keys cost the clients of hot keys, while the disk is slow.
+
+The hot GETs and the disk delay are those of `tier-costs`, and a third of the 2 KiB values are hashes. Eight other
+clients together send up to 160 batches per second, on random keys from the oldest two thirds. A batch is a script
+that reads a declared string and hash, a `MULTI` block that edits one of each, one edit, or a pipeline of eight edits.
+Disk reads near the rate of keys show that the keys were cold. Pipelined APPENDs to warm keys are the control. Each
+ratio is the median of the rounds' ratios.
+"""
 
 import random
 import time

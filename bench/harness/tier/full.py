@@ -1,4 +1,14 @@
-"""Runs the look-aside load on a full tier, and replays it on memcached's extstore and on a node without a tier."""
+"""Runs the look-aside load on a full tier, and replays it on memcached's extstore and on a node without a tier.
+
+Ratios and means cover the second half of the run. "Live" is `tier_values_bytes` as a share of the file, and "values"
+is the total length of the values that `EXISTS` finds.
+
+extstore has the same memory, file and cgroup, and stores hashes as strings. Its defaults would leave much of a small
+file unused, so it has pages of 8 MiB, compacts below four free pages, and drops values below two. Many keys "evicted
+from RAM" mean that the load has outrun its writer, which makes the comparison unfair. It gets one lookup at a time.
+
+A Basalt without a tier has its `maxmemory` adjusted during the run, so that it holds as many value bytes.
+"""
 
 import time
 from collections import Counter
