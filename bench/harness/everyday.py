@@ -182,7 +182,10 @@ def start_three(stack: ExitStack, setup: Setup, net: int, load: Load) -> Target:
 
 
 def large_values(bench: Bench, data_bytes: int) -> Iterator[Row]:
-    """Eight clients overwrite `data_bytes` of values, or add keys to a full cache of that size."""
+    """Eight clients overwrite `data_bytes` of values, or add keys to a full cache of that size.
+
+    Each round writes that amount. A turn of a fixed time would end in the middle of the values.
+    """
     evicting = "--maxmemory", str(data_bytes), "--maxmemory-policy", "allkeys-lru"
     for name, size in VALUE_SIZES.items():
         for suffix, keys, directives in ("", data_bytes // size, ()), (" into a full cache", 2 * 10**9, evicting):
@@ -193,10 +196,13 @@ def large_values(bench: Bench, data_bytes: int) -> Iterator[Row]:
             with ExitStack() as stack:
                 fresh = Bench(bench.options, stack)
                 setups = [setup.with_options(*directives) for setup in contenders(bench)]
+                measures = {}
                 for server in map(fresh.server, setups):
                     server.connection.ask("FLUSHALL")
-                    run_benchmark(server, load, bench.options.placement.load, 3 * data_bytes // size)
-                yield from in_turns(fresh, load, setups)
+                    target = Target(server, load)
+                    target.run(bench, 3 * data_bytes / size)
+                    measures[server.setup.name] = partial(target.run, bench, data_bytes / size)
+                yield from report(load.title, alternate(bench.options.rounds, measures))
 
 
 def connections(bench: Bench) -> Iterator[Row]:
