@@ -8,12 +8,13 @@
 //! - A claim is refuted only by an INFO reply that was requested after the claim arrived. A leader announces a node
 //!   after its promotion, so a real failover waits for one round trip to that node at most.
 //! - A correction changes no node. It needs a leader's votes, and fresh reports that all nodes follow the primary.
-//! - A correction yields to every failover that this Sentinel leads or has voted for.
+//! - A correction yields to every failover that this Sentinel leads or has voted for, or that a reachable peer leads.
 
 use std::collections::BTreeSet;
 
 use super::address::Address;
 use super::group::Group;
+use super::hints::shows_failover;
 use super::info::Role;
 use super::instance::Instance;
 use super::link::{Link, Pending};
@@ -54,6 +55,8 @@ enum Step {
         epoch: u64,
         infos_before: u64,
         voters: BTreeSet<String>,
+        /// The peers that led no failover when they learnt of `epoch`. Their later failovers get a higher epoch.
+        idle_peers: BTreeSet<String>,
     },
 }
 
@@ -159,14 +162,21 @@ impl Sentinel {
                 correction.step = Step::SavingVote { epoch };
             }
             Step::SavingVote { epoch } if stands_in(epoch) => {
-                correction.step = Step::Voting { epoch, infos_before: self.infos_requested, voters: [id].into() };
+                let infos_before = self.infos_requested;
+                correction.step =
+                    Step::Voting { epoch, infos_before, voters: [id].into(), idle_peers: BTreeSet::new() };
                 // A Sentinel votes only if the request names the node that it takes for the primary.
                 self.request_correction_votes(group, &group.primary.address, epoch);
                 self.request_correction_votes(group, &correction.refuted.primary, epoch);
+                self.request_peer_states(group, epoch);
                 self.request_all_infos(group);
             }
-            Step::Voting { epoch, infos_before, ref voters } if stands_in(epoch) => {
-                if voters.len() >= group.votes_needed() && self.is_primary_unrivalled(group, infos_before) {
+            Step::Voting { epoch, infos_before, ref voters, ref idle_peers } if stands_in(epoch) => {
+                let may_lead = |peer: &Instance| self.is_reachable(peer) && !idle_peers.contains(&peer.name);
+                if voters.len() >= group.votes_needed()
+                    && !group.sentinels.values().any(may_lead)
+                    && self.is_primary_unrivalled(group, infos_before)
+                {
                     group.config_epoch = epoch;
                     self.unsaved = true;
                     self.instance_event(Level::Warning, "+config-reaffirmed", group, &group.primary, "");
@@ -195,6 +205,24 @@ impl Sentinel {
             && u64::try_from(*vote_epoch) == Ok(*epoch)
         {
             voters.insert(voter);
+        }
+    }
+
+    /// Asks each peer whether it leads a failover. Votes do not show that: a leader still votes in a later epoch, and
+    /// SENTINEL FAILOVER on Redis holds no election.
+    fn request_peer_states(&mut self, group: &Group, epoch: u64) {
+        for peer in group.sentinels.values() {
+            let asked = Pending::PeerState { group: group.name.clone(), sentinel: peer.name.clone(), epoch };
+            self.request(peer.link, &["SENTINEL", "master", &group.name], asked);
+        }
+    }
+
+    pub(super) fn on_peer_state(group: &mut Group, peer: String, asked_in: u64, reply: &Reply) {
+        if let Some(Correction { step: Step::Voting { epoch, idle_peers, .. }, .. }) = &mut group.correction
+            && *epoch == asked_in
+            && !shows_failover(reply)
+        {
+            idle_peers.insert(peer);
         }
     }
 

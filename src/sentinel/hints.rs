@@ -233,11 +233,16 @@ impl Sentinel {
     }
 }
 
+/// Whether a reply to SENTINEL MASTER shows that its sender leads a failover, or stands for election to lead one.
+pub(super) fn shows_failover(reply: &Reply) -> bool {
+    entry(reply, "flags").text().is_some_and(|flags| flags.contains("failover_in_progress"))
+}
+
 /// Returns the primary and its epoch from a reply to SENTINEL MASTER. Returns `None` during a failover, because the
 /// leader shows the new epoch with the old address.
 fn parse_configuration(reply: &Reply) -> Option<(Address, u64)> {
     let field = |name: &str| entry(reply, name).text();
-    if field("flags")?.contains("failover_in_progress") {
+    if shows_failover(reply) {
         return None;
     }
     Some((Address::new(field("ip")?, field("port")?.parse().ok()?), parse_epoch(field("config-epoch")?)?))

@@ -63,6 +63,12 @@ pub(crate) enum Pending {
         group: String,
         sentinel: String,
     },
+    /// SENTINEL MASTER in an election that keeps the primary.
+    PeerState {
+        group: String,
+        sentinel: String,
+        epoch: u64,
+    },
     /// A step of a planned failover.
     HandOver {
         group: String,

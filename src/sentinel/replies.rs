@@ -74,6 +74,9 @@ impl Sentinel {
             Pending::CorrectionVote { group, sentinel } => {
                 self.with_group(&group, |machine, group| machine.on_correction_vote(group, sentinel, reply));
             }
+            Pending::PeerState { group, sentinel, epoch } => {
+                self.with_group(&group, |_, group| Self::on_peer_state(group, sentinel, epoch, reply));
+            }
             Pending::HandOver { group, epoch, step } => {
                 self.with_group(&group, |machine, group| {
                     if group.failover.epoch == epoch {

@@ -75,8 +75,28 @@ fn a_correction_needs_a_majority_and_yields_to_a_failover() {
         save(&mut sentinel, Disk::Works);
         reply(&mut sentinel, PEER, &ballot("*", 0));
         reply(&mut sentinel, PEER, &ballot(leader, 8));
+        answer(&mut sentinel, PEER, "", 101);
+        answer(&mut sentinel, PEER + 1, "", 101);
         answer(&mut sentinel, PRIMARY, LEADS, 101);
         answer(&mut sentinel, REPLICA, info, 101);
+        assert_eq!(configuration(&sentinel), ("10.0.0.1", epoch));
+    }
+}
+
+#[test]
+fn a_correction_yields_to_a_failover_that_asked_for_no_votes() {
+    for (flags, epoch) in [("master,failover_in_progress,force_failover", 0), ("master", 8)] {
+        let mut sentinel = doubting_sentinel();
+        answer(&mut sentinel, REPLICA, FOLLOWS, 2);
+        sentinel.handle(Event::Woken, 100);
+        save(&mut sentinel, Disk::Works);
+        answer(&mut sentinel, PRIMARY, LEADS, 101);
+        answer(&mut sentinel, REPLICA, FOLLOWS, 101);
+        for (peer, flags) in [(PEER, "master"), (PEER + 1, flags)] {
+            reply(&mut sentinel, peer, &ballot(OWN_ID, 8));
+            reply(&mut sentinel, peer, &ballot("*", 0));
+            reply(&mut sentinel, peer, &Reply::Array(vec![Reply::Bulk("flags".into()), Reply::Bulk(flags.into())]));
+        }
         assert_eq!(configuration(&sentinel), ("10.0.0.1", epoch));
     }
 }
