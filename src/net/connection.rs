@@ -30,19 +30,21 @@ pub(crate) fn endpoints(fd: &impl AsFd) -> Endpoints {
 const MAX_KEEPALIVE: Duration = Duration::from_secs(32767);
 
 /// Sets `TCP_NODELAY`, and keepalive probes after `keepalive` of idle time (zero disables them). The connection works
-/// without these options, so failures are only logged.
+/// without these options, so failures are only logged. A listener passes them on to its connections.
 pub(crate) fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     let socket = SockRef::from(fd);
     if let Err(error) = socket.set_tcp_nodelay(true) {
         debug!("TCP_NODELAY: {error}");
     }
-    if keepalive.is_zero() {
-        return;
-    }
     // As in Redis: three probes, at intervals of one third of the idle time.
     let silence = keepalive.min(MAX_KEEPALIVE);
     let probes = TcpKeepalive::new().with_time(silence).with_interval((silence / 3).max(Duration::from_secs(1)));
-    if let Err(error) = socket.set_tcp_keepalive(&probes.with_retries(3)) {
+    let outcome = if keepalive.is_zero() {
+        socket.set_keepalive(false)
+    } else {
+        socket.set_tcp_keepalive(&probes.with_retries(3))
+    };
+    if let Err(error) = outcome {
         debug!("TCP keepalive after {silence:?}: {error}");
     }
 }

@@ -52,7 +52,7 @@ impl fmt::Display for ListenError {
 impl std::error::Error for ListenError {}
 
 /// Opens a TCP listener that shares its port with the listeners of the other shards.
-pub(crate) fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenError> {
+pub(crate) fn listen_tcp(address: SocketAddr, backlog: i32, keepalive: Duration) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
         if address.is_ipv6() {
@@ -60,6 +60,7 @@ pub(crate) fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, L
         }
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(true)?;
+        super::prepare_tcp(&socket, keepalive);
         socket.bind(&address.into())?;
         socket.listen(backlog)?;
         Ok(socket.into())
@@ -242,12 +243,12 @@ mod tests {
     #[test]
     fn only_listeners_of_other_processes_conflict() {
         let [all, one] = ["0.0.0.0:0", "127.0.0.1:0"].map(|address| address.parse::<SocketAddr>().unwrap());
-        let own = listen_tcp(one, 1).unwrap();
+        let own = listen_tcp(one, 1, Duration::ZERO).unwrap();
         let held = OwnListener::of(own.as_fd()).unwrap().unwrap();
         let all = SocketAddr::new(all.ip(), held.address.port());
         check_address_is_free(all, &[held], Duration::ZERO).unwrap();
         // Simulates another process that shares the port: this listener is not in `held`.
-        let _other = listen_tcp(held.address, 1).unwrap();
+        let _other = listen_tcp(held.address, 1, Duration::ZERO).unwrap();
         let error = check_address_is_free(all, &[held], Duration::ZERO).unwrap_err();
         assert_eq!(error.error.kind(), io::ErrorKind::AddrInUse);
     }

@@ -109,6 +109,8 @@ pub(super) struct Socket {
     /// The allocation of the last completed send, kept for reuse by the next send.
     spare: Option<Box<Sending>>,
     pub closing: bool,
+    /// Whether io_uring has reported the end of the peer's input.
+    pub has_ended: bool,
     /// The number of the time window (see `activity.rs`) in which the socket last received data.
     pub activity_window: u32,
     pub ready: Readiness,
@@ -129,6 +131,7 @@ impl Socket {
             quiet: false,
             spare: None,
             closing: false,
+            has_ended: false,
             activity_window: 0,
             ready: Readiness::default(),
             layer: None,

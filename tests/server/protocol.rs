@@ -609,19 +609,32 @@ fn idle_clients_time_out() {
 #[test]
 fn connections_are_kept_alive() {
     let server = Server::basalt(&["--tcp-keepalive", "30"]);
+    // The kernel shows a keepalive timer as 02, and none as 00.
+    for (seconds, timer) in [(None, "02:"), (Some(0), "00:"), (Some(60), "02:")] {
+        if let Some(seconds) = seconds {
+            server.conn().cmd(&format!("CONFIG SET tcp-keepalive {seconds}"));
+        }
+        // Each shard has its own listener.
+        for _ in 0..8 {
+            await_timer_of_new_connection(&server, timer);
+        }
+    }
+}
+
+fn await_timer_of_new_connection(server: &Server, timer: &str) {
     let mut conn = server.conn();
     conn.cmd("PING");
     let client_port = conn.local_address().rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
     let (local, remote) = (format!("0100007F:{:04X}", server.port), format!("0100007F:{client_port:04X}"));
-    wait_until("a keepalive timer runs on the server's socket", || {
+    wait_until("the server's socket has the expected timer", || {
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
         tables.iter().flat_map(|t| t.lines()).any(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            // Fields: number, local, remote, state, queues, timer:when; timer 2 is keepalive.
+            // Fields: number, local, remote, state, queues, timer:when.
             fields.len() > 5
                 && fields[1].ends_with(&local)
                 && fields[2].ends_with(&remote)
-                && fields[5].starts_with("02:")
+                && fields[5].starts_with(timer)
         })
     });
 }

@@ -373,7 +373,10 @@ impl Uring {
                 self.activity.record_input(&mut socket.activity_window);
                 Completed::Received { socket: id, buffer, len: result as usize, stopped }
             }
-            0 => Completed::Event { event: Event::Ended { socket: id, error: None }, buffer },
+            0 => {
+                socket.has_ended = true;
+                Completed::Event { event: Event::Ended { socket: id, error: None }, buffer }
+            }
             _ if result == -libc::ENOBUFS => {
                 if stopped {
                     return Event::Stopped { socket: id }.into();
@@ -515,8 +518,11 @@ impl Driver for Uring {
 
     fn close(&mut self, open: &mut SocketTable, id: SocketId) {
         let Some(socket) = open.socket(id) else { return };
-        // Notify the peer immediately. The descriptor stays open while the kernel has operations on it.
-        descriptor::announce_close(socket.fd);
+        // Notify the peer immediately, unless it has closed first. The descriptor stays open while the kernel has
+        // operations on it.
+        if !socket.has_ended || socket.has_operation_in_flight() {
+            descriptor::announce_close(socket.fd);
+        }
         let receiving = match socket.receiving {
             Receiving::Idle | Receiving::Stopping => None,
             Receiving::Restarting => {

@@ -121,7 +121,7 @@ impl Shard {
         }
         let is_reserved = matches!(listener, LISTENER_RESERVE | LISTENER_RESERVE_TLS);
         self.metrics.stats.counters.connections_received += u64::from(!is_reserved);
-        let socket = listeners::attach(io, fd, listener, &self.env.config);
+        let socket = io.attach(fd.into());
         let id = self.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
         let session = Session::new(&self.access.users).reserved_if(is_reserved);

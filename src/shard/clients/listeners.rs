@@ -18,7 +18,6 @@ use tracing::warn;
 use crate::base::sys;
 use crate::config::Config;
 use crate::net::{self, ListenError, OwnListener};
-use crate::runtime::SocketId;
 use crate::shard::ShardIo;
 
 /// Tokens that identify the kinds of listeners.
@@ -120,12 +119,15 @@ pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Resul
     open_tcp(config, held, Duration::ZERO)
 }
 
-/// Configures and registers an accepted connection. `listener` is the `LISTENER_*` token of the accepting socket.
-pub(crate) fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
-    if !matches!(listener, LISTENER_UNIX | LISTENER_IN_PROCESS) {
-        net::prepare_tcp(&fd, Duration::from_secs(config.tcp_keepalive.into()));
+/// Applies `tcp-keepalive` to a shard's listeners. Their connections inherit it, which saves five system calls each.
+pub(crate) fn configure(io: &ShardIo, config: &Config) {
+    for (_, fd) in io.listeners().filter(|(token, _)| *token != LISTENER_UNIX) {
+        net::prepare_tcp(&fd, keepalive(config));
     }
-    io.attach(fd.into())
+}
+
+fn keepalive(config: &Config) -> Duration {
+    Duration::from_secs(config.tcp_keepalive.into())
 }
 
 /// Whether connections to this kind of listener (a `LISTENER_*` token) begin with a TLS handshake.
@@ -171,6 +173,7 @@ fn shard_port(config: &Config, shard: usize) -> Result<u16, String> {
 /// Listeners that are being opened.
 struct ListenerOpener<'a> {
     backlog: i32,
+    keepalive: Duration,
     free_within: Duration,
     /// The existing listeners, by shard.
     held: &'a [Vec<(u32, OwnListener)>],
@@ -182,6 +185,7 @@ impl<'a> ListenerOpener<'a> {
     fn new(config: &Config, held: &'a [Vec<(u32, OwnListener)>], free_within: Duration) -> ListenerOpener<'a> {
         ListenerOpener {
             backlog: config.tcp_backlog as i32,
+            keepalive: keepalive(config),
             free_within,
             held,
             all_held: held.iter().flatten().map(|(_, own)| *own).collect(),
@@ -220,7 +224,7 @@ impl<'a> ListenerOpener<'a> {
             net::check_address_is_free(address, &self.all_held, self.free_within)?;
         }
         for shard in missing {
-            self.new.opened[shard].push((token, net::listen_tcp(address, self.backlog)?));
+            self.new.opened[shard].push((token, net::listen_tcp(address, self.backlog, self.keepalive)?));
         }
         self.new.wanted.push((token, address));
         Ok(())

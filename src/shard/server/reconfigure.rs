@@ -321,7 +321,11 @@ pub(in crate::shard) async fn broadcast_config(core: &Rc<Core<Shard>>, new: Conf
     let config = Arc::new(new);
     let for_control = config.clone();
     let taken = ask_control(core, |answer| ControlRequest::Configure { config: for_control, answer });
-    on_all(core, move |shard, _| shard.set_config(config.clone())).await;
+    on_all(core, move |shard, io| {
+        listeners::configure(io, &config);
+        shard.set_config(config.clone());
+    })
+    .await;
     taken.await;
 }
 
