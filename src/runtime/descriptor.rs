@@ -6,6 +6,8 @@ use std::os::fd::{OwnedFd, RawFd};
 
 use socket2::SockRef;
 
+use crate::base::sys;
+
 /// Shuts down a connection in both directions while its descriptor is still in use.
 pub(super) fn hang_up(fd: RawFd) {
     // SAFETY: the call only looks up the descriptor. It fails harmlessly if the socket is not connected.
@@ -52,6 +54,11 @@ pub(super) fn stop_accepting(fd: &OwnedFd) {
 pub(super) fn is_transient_accept_error(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR | libc::EAGAIN))
+}
+
+/// Returns whether the peer has closed or reset the connection.
+pub(super) fn has_hung_up(fd: RawFd) -> bool {
+    sys::poll_now(&[fd], libc::POLLRDHUP) == [true]
 }
 
 /// Returns the number of bytes waiting in the socket's receive queue.

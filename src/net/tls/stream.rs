@@ -115,6 +115,10 @@ impl Transport for Stream {
         self.take_records(wire);
     }
 
+    fn is_greeting(&self, wire: &[u8]) -> bool {
+        crate::net::tls::is_client_hello(wire)
+    }
+
     fn peer_certificate(&self) -> Option<&[u8]> {
         Some(self.connection.peer_certificates()?.first()?)
     }

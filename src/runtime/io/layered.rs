@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use super::driver::{Buffers, Completed, Driver};
 use super::{AnyDriver, Event, Io, Pending, SocketId, ask};
+use crate::runtime::descriptor;
 use crate::runtime::limits::{HANDSHAKE_TIME_PER_TICK, WIRE_BYTES};
 use crate::runtime::socket::Receiving;
 use crate::runtime::transport::{Layer, Transport};
@@ -22,6 +23,7 @@ impl<M> Io<M> {
         self.set_transport(id, transport);
         if let Some(layer) = self.layer(id) {
             layer.connecting = true;
+            layer.awaits_greeting = true;
             self.receive_encoded_input(id, 0);
         }
     }
@@ -45,6 +47,11 @@ impl<M> Io<M> {
         let is_wanted = !self.open.is_shutting_down && self.open.is_open(id);
         let Some(layer) = self.layer(id).filter(|_| is_wanted) else { return Some(Completed::Nothing) };
         let (input, started) = (mem::take(&mut layer.handshake_input), Instant::now());
+        // The first answer is the costly one, and no client can finish without it. In a storm, many have given up by now.
+        let is_greeting = mem::take(&mut layer.awaits_greeting) && layer.is_greeting(&input);
+        if is_greeting && self.fd(id).is_some_and(descriptor::has_hung_up) {
+            return Some(self.on_transport_closed(id, None));
+        }
         let completed = self.on_encoded_input(id, &input);
         self.handshake_time += started.elapsed();
         Some(completed)

@@ -46,6 +46,11 @@ pub trait Transport: Send {
     /// Appends the close notification to `wire`.
     fn end(&mut self, wire: &mut Vec<u8>);
 
+    /// Returns whether a client's first bytes ask for a handshake. Others are always decoded, to report their error.
+    fn is_greeting(&self, _wire: &[u8]) -> bool {
+        true
+    }
+
     /// Returns the certificate that the peer authenticated with, in DER. Valid only after the handshake.
     fn peer_certificate(&self) -> Option<&[u8]> {
         None
@@ -63,6 +68,8 @@ pub(super) struct Layer {
     has_ended: bool,
     /// Whether the service is waiting for `Event::Connected`, which is reported when the handshake completes.
     pub connecting: bool,
+    /// Whether this side has accepted the connection and has not processed any of its handshake.
+    pub awaits_greeting: bool,
     /// Received handshake bytes that wait until a tick has time to process them.
     pub handshake_input: Vec<u8>,
     /// Plaintext that the service has not taken yet.
@@ -81,6 +88,7 @@ impl Layer {
             has_failed: false,
             has_ended: false,
             connecting: false,
+            awaits_greeting: false,
             handshake_input: Vec::new(),
             buffered: Vec::new(),
             into: None,
@@ -124,6 +132,10 @@ impl Layer {
     /// Returns whether the transport's control messages are waiting for a send to complete or for socket buffer space.
     pub(super) fn has_control_output(&self) -> bool {
         !self.control_output.is_empty()
+    }
+
+    pub(super) fn is_greeting(&self, wire: &[u8]) -> bool {
+        self.transport.is_greeting(wire)
     }
 
     pub(super) fn peer_certificate(&self) -> Option<&[u8]> {

@@ -338,6 +338,28 @@ fn a_disconnect_during_the_handshake_leaks_nothing() {
 }
 
 #[test]
+fn a_client_that_has_left_gets_no_handshake() {
+    for mut lone in TestExecutor::with_each_driver() {
+        let (own, peer) = UnixStream::pair().expect("a pair");
+        let mut peer = Peer::new(peer);
+        let greeting = peer.greeting();
+        peer.stream.write_all(&greeting).expect("room");
+        peer.stream.shutdown(Shutdown::Write).expect("a connection");
+        let socket = lone.io.attach(own.into());
+        lone.io.accept_handshake(socket, Box::new(ScramblingTransport::default()));
+        let mut has_ended = false;
+        while !has_ended {
+            lone.tick(|_, event| match event {
+                Event::Ended { .. } => has_ended = true,
+                _ => panic!("unexpected event"),
+            });
+        }
+        lone.io.close(socket);
+        assert_eq!(peer.stream.read(&mut [0]).expect("the end"), 0);
+    }
+}
+
+#[test]
 fn the_end_is_reported_after_buffered_plaintext() {
     for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = attach_test_peer(&mut lone);
