@@ -190,7 +190,8 @@ impl ControlExecutor {
 
     /// Returns how soon replicas, the append-only file and their waiting clients need new writes.
     fn demand(&self) -> Demand {
-        if self.group.is_some() || self.primary.machine.awaits_writes() {
+        let group_waits = self.group.as_ref().is_some_and(|group| group.awaits_writes(&self.env.config));
+        if group_waits || self.primary.machine.awaits_writes() {
             return Demand::Immediate;
         }
         match self.files.demand(&self.env.config, self.primary.machine.stream()) {

@@ -92,6 +92,11 @@ pub(crate) struct GroupSide {
 }
 
 impl GroupSide {
+    /// Whether a reply or a hand-over may be waiting for the next log batch.
+    pub(super) fn awaits_writes(&self, config: &Config) -> bool {
+        config.durability == Durability::Quorum || self.machine.orders().pauses_writes
+    }
+
     /// Reads the state file, and makes the node start as a replica without a primary. The error is a message for the
     /// operator.
     pub(crate) fn open(config: &mut Config) -> Result<Option<Box<GroupSide>>, String> {
