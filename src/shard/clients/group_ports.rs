@@ -184,6 +184,8 @@ impl Shard {
         let (connections, denials) = (take(&mut state.connections), take(&mut state.denials));
         drop(state);
         for fd in connections {
+            // The ports' listeners do not follow a change of `tcp-keepalive`.
+            net::prepare_tcp(&fd, super::listeners::keepalive(&self.env.config));
             self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener: LISTENER_PRIMARY });
         }
         for (denial, client) in denials {

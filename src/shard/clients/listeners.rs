@@ -126,7 +126,7 @@ pub(crate) fn configure(io: &ShardIo, config: &Config) {
     }
 }
 
-fn keepalive(config: &Config) -> Duration {
+pub(super) fn keepalive(config: &Config) -> Duration {
     Duration::from_secs(config.tcp_keepalive.into())
 }
 
