@@ -109,7 +109,7 @@ pub(super) struct Socket {
     /// The allocation of the last completed send, kept for reuse by the next send.
     spare: Option<Box<Sending>>,
     pub closing: bool,
-    /// Whether io_uring has reported the end of the peer's input.
+    /// Whether io_uring has reported that the peer has closed its side.
     pub has_ended: bool,
     /// The number of the time window (see `activity.rs`) in which the socket last received data.
     pub activity_window: u32,

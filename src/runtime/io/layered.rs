@@ -47,7 +47,7 @@ impl<M> Io<M> {
         let is_wanted = !self.open.is_shutting_down && self.open.is_open(id);
         let Some(layer) = self.layer(id).filter(|_| is_wanted) else { return Some(Completed::Nothing) };
         let (input, started) = (mem::take(&mut layer.handshake_input), Instant::now());
-        // The first answer is the costly one, and no client can finish without it. In a storm, many have given up by now.
+        // The first answer is the costly one, and no client can finish without it. In a storm, many have given up.
         let is_greeting = mem::take(&mut layer.awaits_greeting) && layer.is_greeting(&input);
         if is_greeting && self.fd(id).is_some_and(descriptor::has_hung_up) {
             return Some(self.on_transport_closed(id, None));

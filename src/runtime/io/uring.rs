@@ -374,7 +374,8 @@ impl Uring {
                 Completed::Received { socket: id, buffer, len: result as usize, stopped }
             }
             0 => {
-                socket.has_ended = true;
+                // A transport can cause this end itself, while the peer is still connected.
+                socket.has_ended = socket.layer.is_none();
                 Completed::Event { event: Event::Ended { socket: id, error: None }, buffer }
             }
             _ if result == -libc::ENOBUFS => {
