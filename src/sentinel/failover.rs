@@ -302,15 +302,14 @@ impl Sentinel {
     /// as downtime of the new primary. It marks the old primary down just after a reconnect attempt. An immediate
     /// promotion would therefore make it wait for a whole reconnect interval.
     fn are_redis_sentinels_ready(&mut self, group: &Group) -> bool {
-        let links = &self.links;
-        let is_redis = |other: &Instance| links.get(&other.link).is_some_and(|link| link.is_up() && !link.is_basalt);
-        let lost_ms = links.get(&group.primary.link).filter(|link| !link.is_up()).and_then(|link| link.silent_since);
+        let lost_ms =
+            self.links.get(&group.primary.link).filter(|link| !link.is_up()).and_then(|link| link.silent_since);
         let Some(lost_ms) = lost_ms else { return true };
         let passed_ms = self.clock.now_ms - lost_ms;
         let phase_ms = passed_ms % REDIS_RECONNECT_MS;
         let wait_ms = (REDIS_PROMOTION_WINDOW_MS.start + REDIS_RECONNECT_MS - phase_ms) % REDIS_RECONNECT_MS;
         group.settings.down_after_ms >= REDIS_SAFE_DOWN_AFTER_MS
-            || !group.sentinels.values().any(is_redis)
+            || !self.has_redis_peer(group)
             || passed_ms >= REDIS_PREDICTABLE_RECONNECTS * REDIS_RECONNECT_MS
             || REDIS_PROMOTION_WINDOW_MS.contains(&phase_ms)
             || self.clock.is_due(self.clock.now_ms + wait_ms)

@@ -49,6 +49,12 @@ impl Sentinel {
         });
     }
 
+    /// Whether a Redis or Valkey Sentinel of the group is connected.
+    pub(super) fn has_redis_peer(&self, group: &Group) -> bool {
+        let mut links = group.sentinels.values().filter_map(|peer| self.links.get(&peer.link));
+        links.any(|link| link.is_up() && !link.is_basalt)
+    }
+
     /// Registers a Sentinel that is new or has changed its address.
     pub(super) fn register_sentinel(&mut self, name: &str, id: &str, address: &Address) {
         self.forget_other_sentinels_at(address, id);

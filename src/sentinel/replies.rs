@@ -313,8 +313,11 @@ impl Sentinel {
     /// Returns whether a replica's misconfiguration, seen since `since_ms`, is stable enough to correct: a majority has
     /// confirmed the primary since then, or `wait_ms` has passed.
     fn is_misconfiguration_stable(&mut self, group: &Group, replica: &Instance, since_ms: u64, wait_ms: u64) -> bool {
-        self.is_primary_confirmed(group, since_ms)
-            || self.clock.is_due(since_ms + wait_ms) && replica.was_up_for(wait_ms, self.clock.now_ms)
+        let was_up = replica.was_up_for(wait_ms, self.clock.now_ms);
+        // A Redis Sentinel notices its own promotion only at its next INFO, and names the old primary until then.
+        let may_be_promoted = was_up && replica.role == Role::Primary && self.has_redis_peer(group);
+        let delay_ms = if may_be_promoted { self.periods.publish_ms } else { 0 };
+        self.is_primary_confirmed(group, since_ms + delay_ms) || self.clock.is_due(since_ms + wait_ms) && was_up
     }
 
     /// Returns whether a majority of the Sentinels has confirmed the current primary by hello messages. Only messages

@@ -8,6 +8,12 @@ const FOLLOWS: &str = "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\
 
 /// Returns a Sentinel with two peers, the first of which has just named the replica as the primary of epoch 7.
 fn doubting_sentinel() -> Sentinel {
+    let mut sentinel = sentinel_with_redis_peers();
+    claim(&mut sentinel, 7);
+    sentinel
+}
+
+fn sentinel_with_redis_peers() -> Sentinel {
     let mut sentinel = connecting_sentinel(&[
         &format!("myid {OWN_ID}"),
         "known-replica group 10.0.0.2 6379",
@@ -18,7 +24,6 @@ fn doubting_sentinel() -> Sentinel {
         sentinel.handle(connected(link, ConnectionKind::Commands), 1);
         answer(&mut sentinel, link, info, 1);
     }
-    claim(&mut sentinel, 7);
     sentinel
 }
 
@@ -114,4 +119,21 @@ fn a_split_vote_ends_once_the_last_peer_abstains_in_this_election() {
         let failover = &sentinel.groups["group"].failover;
         assert_eq!(failover.stage.is_none() && failover.attempted_ms.is_none(), is_over, "the reply for epoch {epoch}");
     }
+}
+
+#[test]
+fn a_redis_peer_gets_time_to_announce_its_promotion() {
+    let mut sentinel = sentinel_with_redis_peers();
+    let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.1,6379,0");
+    let demoted_ms = (10..30_000).step_by(10).find(|&now_ms| {
+        sentinel.handle(Event::Woken, now_ms);
+        command(&mut sentinel, &hello, now_ms, Disk::Works);
+        for (link, info) in [(PRIMARY, LEADS), (PEER, ""), (PEER + 1, "")] {
+            answer(&mut sentinel, link, info, now_ms);
+        }
+        answer(&mut sentinel, REPLICA, LEADS, now_ms).iter().any(|word| word == "MULTI")
+    });
+    let promoted_ms = sentinel.groups["group"].replicas["10.0.0.2:6379"].role_since;
+    let waited_ms = demoted_ms.expect("a demotion") - promoted_ms;
+    assert!((2000..4000).contains(&waited_ms), "{waited_ms} ms");
 }
