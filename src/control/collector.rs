@@ -8,8 +8,8 @@
 //! (`persistence/aof_writer.rs`).
 //!
 //! Invariants
-//! - Batches are collected only while shards answer several clients per tick. A lone writer is never delayed, however
-//!   fast it writes.
+//! - Batches are collected only while shards answer several clients per tick or, if no reply waits for the batches,
+//!   several clients in quick succession. A lone writer is never delayed, however fast it writes.
 //! - A batch waits for at most [`MAX_DELAY`], or [`MAX_FILE_DELAY`] without replicas. The time in which a running sync
 //!   would make it wait anyway does not count.
 //! - Batches leave in their order of arrival.
@@ -17,6 +17,7 @@
 //! Knows nothing about replicas or files, and reads no clock.
 
 use std::collections::VecDeque;
+use std::mem::replace;
 use std::time::{Duration, Instant};
 
 use crate::journal::log::LogBatch;
@@ -31,10 +32,13 @@ const MAX_BATCHES: usize = 1024;
 /// The limit on bytes while no reply waits for them. Larger sends cost the control executor less per byte.
 const MAX_BACKGROUND_BYTES: usize = 256 << 10;
 
-/// A batch from a tick with several clients adds this much to [`Collector::load`], and any other batch subtracts 1.
+/// A batch from a tick with several clients adds this much to [`Collector::load`]. A quick change of the writer adds 1,
+/// and any other batch subtracts 1.
 const LOAD_PER_SHARED_TICK: u32 = 4;
 const MIN_LOAD_TO_COLLECT: u32 = 16;
 const MAX_LOAD: u32 = 32;
+/// A change of the writer is quick within this time. At lower rates, a nap would cost more wake-ups than it saves.
+const MAX_WRITER_GAP: Duration = Duration::from_micros(250);
 /// The load has ended when no batch has arrived for this long.
 const QUIET_TIME: Duration = Duration::from_millis(5);
 /// Each sync reduces [`Collector::peak_bytes`] by one part in this many, so that it follows a falling load.
@@ -67,8 +71,12 @@ pub(super) struct Collector {
     #[allow(clippy::vec_box)] // they arrive boxed
     batches: VecDeque<Box<LogBatch>>,
     bytes: usize,
-    /// A score for how many of the recent batches came from ticks with several clients.
+    /// A score for how many of the recent batches show several clients at work.
     load: u32,
+    /// The latest [`LogBatch::first_client`] other than 0.
+    last_client: u64,
+    /// The demand at the end of the last tick.
+    demand: Demand,
     arrived_at: Instant,
     /// The start of the current collection: the last release, or the end of the sync that followed it.
     began: Instant,
@@ -81,18 +89,33 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) fn new(now: Instant) -> Collector {
-        let batches = VecDeque::new();
-        Collector { batches, bytes: 0, load: 0, arrived_at: now, began: now, syncing_bytes: None, peak_bytes: 0 }
+        Collector {
+            batches: VecDeque::new(),
+            bytes: 0,
+            load: 0,
+            last_client: 0,
+            demand: Demand::Immediate,
+            arrived_at: now,
+            began: now,
+            syncing_bytes: None,
+            peak_bytes: 0,
+        }
     }
 
     pub(super) fn push(&mut self, batch: Box<LogBatch>, now: Instant) {
-        if now > std::mem::replace(&mut self.arrived_at, now) + QUIET_TIME {
+        let gap = now - replace(&mut self.arrived_at, now);
+        if gap > QUIET_TIME {
             self.load = 0;
         }
-        self.load = match batch.clients {
-            0 | 1 => self.load.saturating_sub(1),
-            _ => MAX_LOAD.min(self.load + LOAD_PER_SHARED_TICK),
-        };
+        // A shard that keeps up with many clients answers only one of them per tick.
+        let client = batch.first_client;
+        let is_other_client = client != 0 && replace(&mut self.last_client, client) != client;
+        let delays_no_reply = matches!(self.demand, Demand::Background | Demand::FileOnly);
+        self.load = MAX_LOAD.min(match batch.clients {
+            2.. => self.load + LOAD_PER_SHARED_TICK,
+            _ if is_other_client && gap < MAX_WRITER_GAP && delays_no_reply => self.load + 1,
+            _ => self.load.saturating_sub(1),
+        });
         self.bytes += batch.bytes.len();
         self.batches.push_back(batch);
     }
@@ -126,6 +149,7 @@ impl Collector {
 
     /// Returns how long to collect, or `None` if the next batch must not wait.
     pub(super) fn nap(&mut self, demand: Demand, now: Instant) -> Option<Nap> {
+        self.demand = demand;
         let nap = match demand {
             Demand::Immediate => return None,
             Demand::Background => Nap { end: self.began + MAX_DELAY, bytes: MAX_BACKGROUND_BYTES },
@@ -186,6 +210,28 @@ mod tests {
                 assert_eq!(collector.nap(demand, now), None);
             }
         }
+    }
+
+    #[test]
+    fn clients_in_quick_succession_are_collected_unless_their_replies_wait() {
+        let releases = |clients: [u64; 2], gap: Duration, demand: Demand| {
+            let mut now = Instant::now();
+            let mut collector = Collector::new(now);
+            let mut count = 0;
+            for first_client in clients.repeat(500) {
+                now += gap;
+                collector.push(Box::new(LogBatch { first_client, ..*batch(1, 10) }), now);
+                count += usize::from(tick(&mut collector, demand, now).is_some());
+            }
+            count
+        };
+        let quick = MAX_DELAY / 10;
+        assert!((100..120).contains(&releases([1, 2], quick, Demand::Background)));
+        assert!((25..45).contains(&releases([1, 2], quick, Demand::FileOnly)));
+        assert_eq!(releases([1, 2], quick, Demand::AfterSync), 1000);
+        assert_eq!(releases([1, 2], MAX_WRITER_GAP, Demand::Background), 1000);
+        assert_eq!(releases([1, 1], quick, Demand::Background), 1000);
+        assert_eq!(releases([1, 0], quick, Demand::Background), 1000, "one client with keys on two shards");
     }
 
     #[test]

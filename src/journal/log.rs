@@ -30,6 +30,8 @@ pub struct LogBatch {
     pub runs: Vec<Run>,
     /// The number of clients that the shard answered in the batch's tick, as a measure of its load.
     pub clients: usize,
+    /// The ID of the first of these clients, or 0.
+    pub first_client: u64,
     /// Set by [`LogBatch::prepare`]. It is boxed because each part of a bundle contains two batches.
     pub(crate) prepared: Option<Box<Prepared>>,
     pub(crate) transit: Transit,

@@ -136,6 +136,11 @@ impl ClientTable {
         self.to_flush.len()
     }
 
+    /// Returns the ID of the first client in the flush list.
+    pub(crate) fn first_to_flush(&self) -> Option<u64> {
+        self.get(*self.to_flush.first()?).map(|client| client.id)
+    }
+
     /// Takes the flush list. Pass it back to [`ClientTable::end_flush`] so that its allocation is reused.
     #[inline]
     pub(crate) fn begin_flush(&mut self) -> Vec<SocketId> {

@@ -192,6 +192,7 @@ impl Shard {
         self.pubsub.exchange.fill_inboxes(&self.env);
         let Some(mut batch) = batch else { return };
         batch.clients = self.clients.flush_count();
+        batch.first_client = self.clients.first_to_flush().unwrap_or(0);
         let counters = &mut self.metrics.stats.counters;
         counters.journal_batches += 1;
         counters.journal_bytes += batch.bytes.len() as u64;
