@@ -37,9 +37,9 @@ pub const HEAVY_TURN_NS: u64 = 1_000_000;
 /// received the earlier replies ([`MAX_ANSWERS_IN_FLIGHT`]).
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
-/// The missing part of a large value from which it is received without a copy. A shorter rest has usually arrived
-/// before the socket's ordinary receive is cancelled.
-pub(crate) const DIRECT_RECEIVE_BYTES: usize = 64 * 1024;
+/// The missing part of a large value from which it is received without a copy. Shorter values are cheaper to
+/// copy if they are pipelined, because each direct receive takes a tick.
+pub(crate) const DIRECT_RECEIVE_BYTES: usize = 48 * 1024;
 
 /// Commands per batch to another shard. A full batch is sent before the end of the tick.
 pub const BATCH_COMMANDS: usize = 1024;

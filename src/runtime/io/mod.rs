@@ -346,6 +346,15 @@ impl<M> Io<M> {
         }
     }
 
+    /// Makes the next few receives take one buffer each. A multishot receive would take all of the next large value
+    /// before it is cancelled, and all would be copied.
+    pub(crate) fn expect_large_value(&mut self, id: SocketId) {
+        const SINGLE_RECEIVES: u8 = 3;
+        if let Some(socket) = self.open.socket(id) {
+            socket.single_receives = SINGLE_RECEIVES;
+        }
+    }
+
     /// Sets a socket's step. A receive that would ignore it ends with [`Event::Stopped`].
     pub(crate) fn set_receive_step(&mut self, id: SocketId, step: ReceiveStep) {
         let is_handshaking = self.is_handshaking(id);

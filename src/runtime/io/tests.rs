@@ -59,6 +59,21 @@ fn a_peer_that_waits_to_write_is_reset_by_a_close() {
 }
 
 #[test]
+fn most_of_an_expected_large_value_stays_in_the_socket() {
+    for kind in drivers() {
+        let (mut io, mut buffers, ..) = connection_with_pending_receive(kind);
+        let (own, mut peer) = UnixStream::pair().expect("a pair");
+        peer.write_all(&vec![0; 64 << 10]).expect("room");
+        let socket = io.attach(own.into());
+        io.expect_large_value(socket);
+        io.start_receiving(socket);
+        io.enter(Wait::No).expect("the kernel");
+        while io.next(&mut buffers).is_some() {}
+        assert!((48 << 10..64 << 10).contains(&io.unread_bytes(socket)), "{kind:?}");
+    }
+}
+
+#[test]
 fn a_quiet_send_completion_is_urgent_only_if_awaited() {
     for kind in drivers() {
         let (mut io, mut buffers, socket, _peer) = connection_with_pending_receive(kind);

@@ -23,9 +23,6 @@ use crate::runtime::socket::{Outgoing, ReceiveStep, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
 use crate::tier::{Read, Tier};
 
-/// A multishot receive would take megabytes of the next large value before it is cancelled, and all would be copied.
-const SINGLE_RECEIVES_AFTER_VALUE: u8 = 3;
-
 /// The kinds of operations, in the top byte of a completion's user data.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -506,7 +503,6 @@ impl Driver for Uring {
 
     fn receive_into(&mut self, id: SocketId, socket: &mut Socket) {
         let fd = types::Fd(socket.fd);
-        socket.single_receives = SINGLE_RECEIVES_AFTER_VALUE;
         let room = socket.receive_space();
         let entry = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32).build();
         self.push(entry, user_data(Op::ReceiveInto, id));

@@ -162,6 +162,9 @@ fn regulate_input(
     let min_missing = if io.is_receiving(client.socket) { threshold!(DIRECT_RECEIVE_BYTES) } else { 0 };
     let fills_value =
         runs && input.parser.large().is_some_and(|large| large.is_filling() && large.missing() >= min_missing);
+    if fills_value {
+        io.expect_large_value(client.socket);
+    }
     if full || fills_value {
         io.stop_receiving(client.socket);
     }
