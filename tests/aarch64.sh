@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the server for aarch64 and runs the differential tests against it under qemu. The tests and redis-server run
-# natively. qemu has no io_uring, so the server uses epoll. Extra arguments go to `cargo test`.
+# natively. qemu has no io_uring, so the server uses epoll. Arguments go to `cargo test`, in place of `differential::`.
 #
 # Needs `rustup target add aarch64-unknown-linux-gnu`, and Debian's gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and
 # qemu-user. With qemu 7, QEMU_PAGESIZE=65536 makes the server see pages of 64 KiB.
@@ -16,4 +16,5 @@ cat >"$server" <<'END'
 exec qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu "${0%/*}/basalt" "$@"
 END
 chmod +x "$server"
-BASALT_TEST_SERVER=$server exec cargo test --test differential "$@"
+[ $# -gt 0 ] || set -- differential::
+BASALT_TEST_SERVER=$server exec cargo test --test suites "$@"

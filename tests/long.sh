@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the checks that take too long for tests/run.sh. Run that script once first: it installs what the suites need.
+# Runs the checks that take too long for tests/deep.sh. Run tests/run.sh once first: it installs what the suites need.
 #
 # Usage: tests/long.sh [CHECK...]    Without arguments, all checks run. With --list, it prints their names.
 #
@@ -7,7 +7,7 @@
 #   seeds       The suites that start a server, on a new seed.
 #   simulators  The simulators and fuzzers, with many more histories than by default.
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
-#   sizes       The tests that tests/run.sh runs at a smaller size.
+#   sizes       The tests that otherwise run at a smaller size.
 #   concurrency The models of the lock-free code, with a deeper search.
 #   group       Groups of real processes under random faults until 500 failovers, impaired, damaged, and under load.
 #   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
@@ -63,7 +63,7 @@ unit_step() {
 
 # Usage: swarm_step NAME SECONDS [VARIABLE=VALUE...]
 swarm_step() {
-    step "$1" env "BASALT_SWARM_SECONDS=${BASALT_SWARM_SECONDS:-$2}" "${@:3}" cargo test --test differential -- --nocapture swarm
+    step "$1" env "BASALT_SWARM_SECONDS=${BASALT_SWARM_SECONDS:-$2}" "${@:3}" cargo test --test suites -- --nocapture differential::swarm
 }
 
 check_swarm() {
@@ -97,8 +97,9 @@ check_properties() {
 }
 
 check_sizes() {
-    step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 cargo test --no-fail-fast --test commands --test replication --test server
-    step verify env BASALT_FULL_SIZE=1 cargo test --test group no_false_alarm
+    step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 \
+        cargo test --test suites -- commands:: replication:: server:: --skip differential:: --skip upgrade::
+    step verify env BASALT_FULL_SIZE=1 cargo test --test suites no_false_alarm
 }
 
 check_concurrency() {
@@ -107,10 +108,10 @@ check_concurrency() {
 
 check_group() {
     step "group: random faults" env "BASALT_GROUP_FAILOVERS=${BASALT_GROUP_FAILOVERS:-500}" \
-        cargo test --test group -- --nocapture faults::random
-    step "group: impaired members" env BASALT_FULL_SIZE=1 cargo test --test group -- --nocapture operation::impaired
-    step "group: returning members" env BASALT_FULL_SIZE=1 cargo test --test group operation::returns
-    step "group: large values" env BASALT_FULL_SIZE=1 cargo test --test group operation::flow::a_value
+        cargo test --test suites -- --nocapture faults::random
+    step "group: impaired members" env BASALT_FULL_SIZE=1 cargo test --test suites -- --nocapture operation::impaired
+    step "group: returning members" env BASALT_FULL_SIZE=1 cargo test --test suites operation::returns
+    step "group: large values" env BASALT_FULL_SIZE=1 cargo test --test suites operation::flow::a_value
     local load=(tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/release/basalt") container=()
     if docker info >/dev/null 2>&1; then container=(--container); fi
     step "group: build" cargo build --release
@@ -118,12 +119,12 @@ check_group() {
     step "group: absence" "${load[@]}" absence
     step "group: overload" "${load[@]}" overload
     step "group: damaged files" env "BASALT_GROUP_DAMAGE=${BASALT_GROUP_DAMAGE:-all}" \
-        cargo test --test group -- damage::any_file
+        cargo test --test suites -- damage::any_file
 }
 
 check_transfers() {
     step "transfers: random faults" env "BASALT_CLUSTER_FAILOVERS=${BASALT_CLUSTER_FAILOVERS:-300}" \
-        cargo test --test group -- --nocapture faults::cluster
+        cargo test --test suites -- --nocapture faults::cluster
 }
 
 check_clients() {
@@ -162,11 +163,12 @@ check_alerts() {
 # Usage: suite_steps NAME [VARIABLE=VALUE...]
 suite_steps() {
     local file suite
-    for file in tests/*/main.rs; do
+    for file in tests/*/mod.rs; do
         suite=$(basename "$(dirname "$file")")
-        [[ $suite != docs && $suite != concurrency ]] || continue
+        [[ $suite != common ]] || continue
         # One test at a time, because some depend on timing or use up descriptors.
-        step "$1: $suite" env "${@:2}" BASALT_SWARM_SECONDS=120 RUST_TEST_THREADS=1 cargo test --test "$suite"
+        step "$1: $suite" env "${@:2}" BASALT_SWARM_SECONDS=120 RUST_TEST_THREADS=1 \
+            cargo test --test suites -- "$suite::" --skip "::$suite::"
     done
 }
 
@@ -205,7 +207,7 @@ check_asan() {
     fi
     # The other suites measure memory or time, which the sanitizer distorts.
     server=BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")
-    step "asan: suites" env "$server" cargo test --no-fail-fast --test differential --test atomicity -- --skip swarm
+    step "asan: suites" env "$server" cargo test --test suites -- differential:: atomicity:: --skip swarm
     # A node exits without freeing its data.
     swarm_step "asan: swarm" 600 "$server" BASALT_SWARM_PARTS=mixed ASAN_OPTIONS=detect_leaks=0
 }

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs the tests that need Redis 8.8 or Valkey 9.1: the ignored tests of the modules named `peers`. Extra arguments go
-# to the test binaries.
+# to the test program.
 #
 # REDIS8_SERVER and VALKEY_SERVER name the two programs. Debian has neither, but conda-forge has both:
 #   micromamba create -p DIR -c conda-forge redis-server=8.8
@@ -15,8 +15,7 @@ cd "$(dirname "$0")/.."
 : "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"
 
 status=0
-cargo test --no-fail-fast --test cluster --test differential --test persistence --test replication --test server -- \
-    --ignored peers:: "$@" || status=1
+cargo test --test suites -- --ignored peers:: "$@" || status=1
 if [ $# -eq 0 ]; then
     tests/clients/run.sh "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" --routes cluster \
         --events transfer,series --clients redis-py,glide-py,redis-cli,memtier --directive 'group-timeout 3000' || status=1

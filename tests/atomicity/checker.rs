@@ -15,9 +15,9 @@
 //!
 //! A search that exceeds its budget returns [`Verdict::Undecided`].
 
+use crate::atomicity::facts::Facts;
+use crate::atomicity::model::{Cmd, Data, Id, NONE, Out, SLOTS, Slots, Values, is_sink};
 use crate::common::Rng;
-use crate::facts::Facts;
-use crate::model::{Cmd, Data, Id, NONE, Out, SLOTS, Slots, Values, is_sink};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,8 +1,8 @@
 //! Tests of the checker itself, on small constructed histories that it must accept or reject.
 
-use crate::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::model::{Cmd, NONE, Out, SLOTS, Values, decode};
 use crate::common::conn::Reply;
-use crate::model::{Cmd, NONE, Out, SLOTS, Values, decode};
 
 const A: u8 = 0;
 const B: u8 = 1;

@@ -4,11 +4,11 @@
 //! A window ends when every script is finished. The driver then waits for the commands of dropped clients, and reads
 //! all values.
 
-use crate::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
+use crate::atomicity::workload::{Expect, Script, Then, args, database_of, script};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
 use crate::common::{Rng, Server, WAIT_TIMEOUT, line_field};
-use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
-use crate::workload::{Expect, Script, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 

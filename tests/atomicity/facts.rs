@@ -1,7 +1,7 @@
 //! Facts about each command of a history that hold whatever the order.
 
-use crate::checker::Op;
-use crate::model::{Cmd, Id, KEYS, NONE, Out, SLOTS, Slots, Values, bit, is_sink, slot};
+use crate::atomicity::checker::Op;
+use crate::atomicity::model::{Cmd, Id, KEYS, NONE, Out, SLOTS, Slots, Values, bit, is_sink, slot};
 
 pub(crate) struct Facts {
     /// The slots that its reply or effect depends on. For an EXEC, this includes the watched slots.

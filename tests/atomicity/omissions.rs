@@ -4,11 +4,11 @@
 //! Catching up is what validates a read in one hop. Without it, a shard that was busy while an MSET took effect answers
 //! its waiting reads with the old value.
 
-use crate::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::checker::{BUDGET, Op, Verdict, check};
+use crate::atomicity::driver::report;
+use crate::atomicity::model::{Cmd, KEYS, Key, NONE, Out, SLOTS, Values, decode};
+use crate::atomicity::workload::args;
 use crate::common::{Conn, Launch, Server, line_field, shard_of, skip, wait_until};
-use crate::driver::report;
-use crate::model::{Cmd, KEYS, Key, NONE, Out, SLOTS, Values, decode};
-use crate::workload::args;
 
 const SHARDS: usize = 2;
 /// Counting the bits of this many bytes keeps a shard busy for several round trips.

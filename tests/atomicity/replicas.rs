@@ -3,11 +3,11 @@
 //! A writer pipelines the numbers 0, 1, 2 and so on to its keys in turn, and sometimes announces the last one in a
 //! stream. So one number shows how far the replica has come, and gives a minimum for every other key.
 
+use crate::atomicity::workload::SHARDS;
+use crate::atomicity::{SetOnDrop, Slots, move_slots, seconds, start_node};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Flavour, Launch, Reply, Rng, Server, seed, skip, wait_until};
-use crate::support::Group;
-use crate::workload::SHARDS;
-use crate::{SetOnDrop, Slots, move_slots, seconds, start_node};
+use crate::group::support::Group;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Generates the requests of one window from a seed: commands, MULTI blocks and Lua scripts, alone or in pipelines,
 //! blocks under WATCH, pauses, and clients that disconnect without reading their replies.
 
+use crate::atomicity::model::{BitOp, Cmd, FIRST_SINK, Id, KEYS, Key, Values};
 use crate::common::Rng;
-use crate::model::{BitOp, Cmd, FIRST_SINK, Id, KEYS, Key, Values};
 
 /// Units that a client sends in a window, so that a window of 50 clients has some 400 commands.
 const UNITS: usize = 4;

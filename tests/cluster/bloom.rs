@@ -1,9 +1,9 @@
 //! Bloom filters in a slot migration.
 
+use crate::cluster::migration::{await_state, begin_and_hold, digest};
+use crate::cluster::support::Cluster;
 use crate::common::bloom::{create_large, write_randomly};
 use crate::common::{Kind, Rng, seed};
-use crate::migration::{await_state, begin_and_hold, digest};
-use crate::support::Cluster;
 
 const KEYS: [&str; 3] = ["{b}1", "{b}2", "{b}3"];
 

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::cluster::support::{Cluster, Router, bus_port, cluster_info, id, key_in, line_of, start_node};
 use crate::common::server::basalt_binary;
 use crate::common::{Conn, Kind, Node, wait_until};
-use crate::support::{Cluster, Router, bus_port, cluster_info, id, key_in, line_of, start_node};
 
 const BASALT: Kind = Kind::Basalt(1);
 const QUICK: (&str, &str) = ("repl-diskless-sync-delay", "0");

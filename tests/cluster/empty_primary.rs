@@ -1,8 +1,8 @@
 //! Tests of a cluster primary that restarts without its data, too quickly to be marked as failed.
 
+use crate::cluster::support::Cluster;
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Node, wait_until};
-use crate::support::Cluster;
 
 const NEVER_FAILED: (&str, &str) = ("cluster-node-timeout", "600000");
 

@@ -1,8 +1,8 @@
 //! Tests of cluster failover: after a crash, on request, and before a shutdown.
 
+use crate::cluster::support::{Cluster, Router, cluster_info, line_of, repeating};
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Node, wait_until};
-use crate::support::{Cluster, Router, cluster_info, line_of, repeating};
 
 #[track_caller]
 pub(crate) fn wait_for_promotion(node: &Node, key: &str) {

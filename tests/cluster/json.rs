@@ -1,9 +1,9 @@
 //! JSON documents in a slot migration.
 
+use crate::cluster::migration::{await_state, begin, begin_and_hold, digest, job};
+use crate::cluster::support::Cluster;
 use crate::common::json::{Generator, Size, texts};
 use crate::common::{Kind, ok, seed, wait_until};
-use crate::migration::{await_state, begin, begin_and_hold, digest, job};
-use crate::support::Cluster;
 
 #[test]
 fn documents_migrate_under_random_writes() {

@@ -1,10 +1,10 @@
 //! Tests of key removal for slots that a node loses or flushes.
 
+use crate::cluster::failover::wait_for_promotion;
+use crate::cluster::migration::{await_state, begin, restart, stored_keys, tagged_keys};
+use crate::cluster::support::{Cluster, cluster_info, line_of, start_node};
 use crate::common::copying_tool::CopyingTool;
 use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
-use crate::failover::wait_for_promotion;
-use crate::migration::{await_state, begin, restart, stored_keys, tagged_keys};
-use crate::support::{Cluster, cluster_info, line_of, start_node};
 
 /// More keys than one removal step handles.
 const KEYS: usize = 5000;

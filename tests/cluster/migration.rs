@@ -2,9 +2,9 @@
 //!
 //! `BASALT_MIGRATION_KEYS` and `BASALT_MIGRATION_ROUNDS` scale up the test with concurrent writers.
 
+use crate::cluster::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Reply, Rng, info_field, info_number, seed, slot_of, wait_until};
-use crate::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 
 /// Slots of the first of two primaries, spanning two of its shards. They include the hash tag `{b}`.
 const SLOTS: &str = "2000 5999";
@@ -294,7 +294,7 @@ fn a_replica_that_missed_the_end_of_an_import_keeps_keys_that_were_moved_by_hand
 
 #[test]
 fn migration_records_of_redis_and_valkey_are_understood() {
-    let mut node = crate::support::start_node(BASALT, &[("appendonly", "yes")]);
+    let mut node = crate::cluster::support::start_node(BASALT, &[("appendonly", "yes")]);
     let dir = node.server().dir().to_owned();
     node.stop();
     let mut log = Vec::new();
@@ -457,7 +457,7 @@ fn a_target_that_cannot_save_its_claim_does_not_get_the_slots() {
 
 #[test]
 fn slot_commands_do_not_reach_beyond_a_users_keys_and_databases() {
-    let node = crate::support::start_node(Kind::Basalt(1), &[("cluster-databases", "2")]);
+    let node = crate::cluster::support::start_node(Kind::Basalt(1), &[("cluster-databases", "2")]);
     let mut conn = node.conn();
     for command in ["ACL SETUSER keys on nopass +@all ~own:*", "ACL SETUSER db on nopass +@all ~* db=0", "SELECT 1"] {
         conn.ok(command);

@@ -3,11 +3,11 @@
 //! Each scenario runs by default between Basalt nodes that treat each other as Redis, and in `peers` with Redis 8.8.
 //! `BASALT_MIGRATION_KEYS` and `BASALT_MIGRATION_ROUNDS` scale up the scenario with concurrent writers.
 
+use crate::cluster::failover::wait_for_promotion;
+use crate::cluster::migration::{digest, pipeline, restart, size, tagged_keys};
+use crate::cluster::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 use crate::common::Kind::Basalt;
 use crate::common::{Conn, Kind, Node, Reply, Rng, info_number, seed, slot_of, wait_until};
-use crate::failover::wait_for_promotion;
-use crate::migration::{digest, pipeline, restart, size, tagged_keys};
-use crate::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 
 /// Slots of the first of two primaries, spanning two of three shards. They include the hash tag `{b}`.
 const SLOTS: &str = "2000 3999 5000 5999 7000 7000";
@@ -311,7 +311,8 @@ fn failover_in_the_middle(primaries: [Kind; 2], replicas: [Kind; 2], side: usize
 
 fn data_that_redis_lacks_stays(target: Kind) {
     let nodes = [(Basalt(1), &[("cluster-databases", "2")][..]), (target, &[])];
-    let cluster = Cluster::of(nodes.map(|(kind, directives)| crate::support::start_node(kind, directives)).into(), 2);
+    let cluster =
+        Cluster::of(nodes.map(|(kind, directives)| crate::cluster::support::start_node(kind, directives)).into(), 2);
     let [source, target] = &cluster.nodes[..] else { unreachable!() };
     if matches!(target.kind, Basalt(_)) {
         cluster.nodes.iter().for_each(assume_secret);

@@ -1,10 +1,10 @@
 //! Tests of atomic slot migration combined with failovers, crashes and slow disks.
 
+use crate::cluster::failover::wait_for_promotion;
+use crate::cluster::migration::{await_failure, await_state, begin, begin_and_hold, restart, tagged_keys};
+use crate::cluster::support::{Cluster, key_in};
 use crate::common::Kind::Basalt;
 use crate::common::wait_until;
-use crate::failover::wait_for_promotion;
-use crate::migration::{await_failure, await_state, begin, begin_and_hold, restart, tagged_keys};
-use crate::support::{Cluster, key_in};
 
 /// Timeouts long enough that no grant or pause expires during a test.
 const LONG_TIMEOUTS: [(&str, &str); 2] =

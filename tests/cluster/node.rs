@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use crate::cluster::support::{Cluster, bus_port, cluster_info, id, key_in, line_of, start_node};
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Conn, Launch, Rng, free_port, info_number, seed, wait_until};
-use crate::support::{Cluster, bus_port, cluster_info, id, key_in, line_of, start_node};
 
 #[test]
 fn shards_that_are_added_know_the_cluster() {

@@ -1,7 +1,7 @@
 //! Tests of pub/sub between cluster nodes.
 
+use crate::cluster::support::Cluster;
 use crate::common::{Conn, Kind};
-use crate::support::Cluster;
 
 fn next_message(conn: &mut Conn) -> String {
     conn.read().unwrap().items()[2].text()

@@ -3,9 +3,9 @@
 //! Hash tags: `b` and `f` belong to the node and `a` to the peer. `c` is migrating to the peer and `d` is being
 //! imported from it.
 
+use crate::cluster::support::{Cluster, cluster_info, start_node};
 use crate::common::server::TempDir;
 use crate::common::{Conn, Kind, Node, Reply, info_field, info_number, wait_until};
-use crate::support::{Cluster, cluster_info, start_node};
 
 const ME: &str = "1111111111111111111111111111111111111111";
 const PEER: &str = "2222222222222222222222222222222222222222";

@@ -1,10 +1,10 @@
 //! Tests of SIGTERM when a replica is not fit to take over the slots.
 
+use crate::cluster::failover::wait_for_promotion;
+use crate::cluster::migration::restart;
+use crate::cluster::support::{Cluster, cluster_info, line_of, start_node};
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::{Link, Node, wait_until};
-use crate::failover::wait_for_promotion;
-use crate::migration::restart;
-use crate::support::{Cluster, cluster_info, line_of, start_node};
 
 #[test]
 fn a_redis_replica_takes_over_only_when_it_has_all_writes() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::support::{Cluster, Router};
 use crate::common::{Kind, Reply, slot_of, wait_until};
-use crate::support::{Cluster, Router};
 
 /// Runs a complete scan and returns the sorted keys.
 fn scan(router: &mut Router, mut cursor: String, options: &str) -> Vec<String> {

@@ -4,8 +4,8 @@
 
 use std::process::{Command, Output, Stdio};
 
+use crate::cluster::support::{Router, cluster_info, id, line_of, repeating, start_node};
 use crate::common::{Kind, Node, wait_until};
-use crate::support::{Router, cluster_info, id, line_of, repeating, start_node};
 
 const BASALT: Kind = Kind::Basalt(2);
 const KEYS: i64 = 1000;

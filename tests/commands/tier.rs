@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::process::Command;
 
+use crate::commands::compression::{for_keys, random_command};
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::server::basalt_binary;
 use crate::common::{Kind, Node, Rng, data_bytes, free_port, info_number, seed, wait_for_tier_writes, wait_until};
-use crate::compression::{for_keys, random_command};
 
 const MIB: u64 = 1 << 20;
 pub(crate) const MAXMEMORY: u64 = 8 * MIB;

@@ -3,10 +3,10 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
+use crate::commands::compression::for_keys;
+use crate::commands::tier::{KEYS, LRU, MAXMEMORY, count_lost, filled, is_cold, set, start, value};
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::{Kind, Node, Rng, data_bytes, info_number, wait_for_tier_writes, wait_until};
-use crate::compression::for_keys;
-use crate::tier::{KEYS, LRU, MAXMEMORY, count_lost, filled, is_cold, set, start, value};
 
 fn live_percent(conn: &mut Conn) -> u64 {
     100 * info_number(conn, "tier_values_bytes") / info_number(conn, "tier_size_bytes")

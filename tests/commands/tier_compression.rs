@@ -1,8 +1,8 @@
 //! Compressed strings stay compressed in the SSD tier, and clients see only their plain form.
 
+use crate::commands::tier::{is_cold, move_to_disk, spill_all, start};
 use crate::common::conn::Conn;
 use crate::common::{Kind, Node, info_number, wait_until};
-use crate::tier::{is_cold, move_to_disk, spill_all, start};
 
 /// The lengths of keys 0 to 3: on both sides of a power of two, and of several blocks.
 const LENGTHS: [usize; 4] = [4095, 4096, 600, 200_001];

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use crate::commands::compression::for_keys;
+use crate::commands::tier::{KEYS, collection, filled, move_to_disk, set, start, value};
 use crate::common::conn::{Conn, Reply, encode_into};
 use crate::common::{Kind, Node, info_number, wait_until};
-use crate::compression::for_keys;
-use crate::tier::{KEYS, collection, filled, move_to_disk, set, start, value};
 
 const SUM_OF_LENGTHS: &str = "local n = 0 for _, key in ipairs(KEYS) do n = n + #redis.call('GET', key) end return n";
 

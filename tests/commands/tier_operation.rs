@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
+use crate::commands::compression::for_keys;
+use crate::commands::tier::{filled, set, spill_all, start, value};
 use crate::common::conn::encode_into;
 use crate::common::server::{TempDir, basalt_binary};
 use crate::common::{Launch, info_field, info_number, proc, wait_until};
-use crate::compression::for_keys;
-use crate::tier::{filled, set, spill_all, start, value};
 
 #[test]
 fn a_tier_on_tmpfs_gets_a_warning_or_is_refused() {

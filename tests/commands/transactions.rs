@@ -1,8 +1,8 @@
 //! Black-box tests of multi-shard commands, MULTI and WATCH. `tests/atomicity` checks atomicity under load, and
 //! `tests/differential` compares the replies with Redis's.
 
+use crate::commands::prepare_within_ttl;
 use crate::common::{Conn, Reply, Server, info_number, wait_until};
-use crate::prepare_within_ttl;
 
 fn node(shards: &str) -> Server {
     Server::basalt(&["--shards", shards, "--enable-debug-command", "yes"])

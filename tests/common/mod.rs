@@ -11,7 +11,7 @@
 //!   few Basalt-only tests report that they are skipped.
 //! - `BASALT_TEST_IO_DRIVER=epoll` selects that I/O driver for every Basalt node, unless the test chooses one.
 //! - `BASALT_TEST_BALANCE=shuffle` moves slots and connections between shards constantly. By default they do not move.
-#![allow(dead_code, unused_imports)] // each suite uses a part
+#![allow(dead_code, unused_imports)] // a general harness, of which the tests use a part
 
 pub(crate) mod bloom;
 pub(crate) mod conn;
@@ -136,7 +136,8 @@ pub(crate) fn seed() -> u64 {
         Err(_) => {
             // Tests that share a generator would otherwise all try the same cases.
             let thread = std::thread::current();
-            Rng::named(0, thread.name().unwrap_or_default()).next() >> 32
+            let (_suite, test) = thread.name().and_then(|name| name.split_once("::")).unwrap_or_default();
+            Rng::named(0, test).next() >> 32
         }
     };
     println!("repeat with BASALT_TEST_SEED={seed}");

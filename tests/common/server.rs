@@ -33,7 +33,7 @@ const FIRST_PORT: u32 = 17_000;
 const PORTS: u32 = 15_000;
 /// Distance between allocated ports. A test may use the following ports for per-shard endpoints.
 const PORT_STRIDE: u32 = 20;
-/// One process leaves a third of the ports to the suite that runs beside it.
+/// All suites share one process's ports. It leaves a third of the range to another test run on the same machine.
 const MAX_CLAIMS: usize = (PORTS / PORT_STRIDE * 2 / 3) as usize;
 
 /// Returns a free port that is followed by further free ports. No other test process gets it while this one lives, and

@@ -1,5 +1,5 @@
-//! The server of a test build links no unoptimised crate. It would call that crate's copies of generic functions, which
-//! makes it several times slower everywhere. `Cargo.toml` explains why.
+//! The server of a test build and the suites link no unoptimised crate. They would call that crate's copies of generic
+//! functions, which makes them several times slower everywhere. `Cargo.toml` explains why.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,12 +21,13 @@ fn dependencies<'a>(lock: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn the_server_of_a_test_build_links_no_unoptimised_crate() {
+fn the_server_and_the_suites_link_no_unoptimised_crate() {
     let [manifest, lock] = ["Cargo.toml", "Cargo.lock"].map(|file| fs::read_to_string(root().join(file)).unwrap());
     let mut pending: Vec<&str> = settings(&manifest, "dependencies")
         .map(|(name, source)| {
             source.split_once("package = ").and_then(|(_, rest)| rest.split('"').nth(1)).unwrap_or(name)
         })
+        .chain(["redis"]) // the client library of the suites
         .collect();
     let mut linked = BTreeSet::new();
     while let Some(name) = pending.pop() {
@@ -39,5 +40,5 @@ fn the_server_of_a_test_build_links_no_unoptimised_crate() {
         .filter_map(|(setting, level)| setting.strip_suffix(".opt-level").filter(|_| level == "0"))
         .filter(|name| linked.contains(name))
         .collect();
-    assert!(unoptimised.is_empty(), "the server links {unoptimised:?}");
+    assert!(unoptimised.is_empty(), "the server or the suites link {unoptimised:?}");
 }

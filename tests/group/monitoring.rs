@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::common::server::{basalt_binary, exchange};
 use crate::common::wait_until;
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 
 /// Runs a tool against a member. Returns its output if it succeeds, and its error output otherwise.
 pub(crate) fn tool(member: &Member, words: &str) -> Result<String, String> {

@@ -3,8 +3,8 @@
 use crate::common::conn::encode;
 use crate::common::server::TempDir;
 use crate::common::{Conn, Launch, Reply, Rng, info_field, line_field, ok, pong, wait_until};
-use crate::operation::make_primary;
-use crate::support::Group;
+use crate::group::operation::make_primary;
+use crate::group::support::Group;
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::Command;

@@ -2,7 +2,7 @@
 
 use crate::common::conn::is_gone;
 use crate::common::{Conn, Launch, Reply, is_port_free, line_field, ok, pong, wait_until};
-use crate::support::Group;
+use crate::group::support::Group;
 use redis::sentinel::{SentinelClient, SentinelServerType};
 use std::net::TcpListener;
 

@@ -6,7 +6,7 @@
 
 use crate::common::conn::{encode, wait_readable};
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::Group;
+use crate::group::support::Group;
 use std::thread;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Backups between Basalt, Redis 8.8 and Valkey 9.1, in all nine pairs. A restore yields equal data, or is refused
 //! before its first write.
 
-use crate::backup::assert_refused;
 use crate::common::contents::Contents;
 use crate::common::server::TempDir;
 use crate::common::tool::{Tool, assert_says, run};
 use crate::common::{Conn, Kind, Node, Rng};
+use crate::persistence::backup::assert_refused;
 
 const BASALT: Kind = Kind::Basalt(2);
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 7 end) return";

@@ -2,7 +2,7 @@
 
 use crate::common::bloom::{contents, create_large, write_randomly};
 use crate::common::{Kind, Node, Rng, seed, wait_until};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 

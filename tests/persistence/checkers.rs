@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::common::server::{TempDir, basalt_binary};
 use crate::common::{Rng, Server, free_port, seed};
-use crate::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
+use crate::persistence::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
 
 /// The end of RDB data without a checksum.
 const END: &[u8] = b"\xff\0\0\0\0\0\0\0\0";

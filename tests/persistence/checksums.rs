@@ -2,8 +2,8 @@
 
 use crate::common::server::basalt_binary;
 use crate::common::{Kind, Launch, Node, wait_until};
-use crate::unloadable::{INCREMENT, MANIFEST, commands};
-use crate::wait_loaded;
+use crate::persistence::unloadable::{INCREMENT, MANIFEST, commands};
+use crate::persistence::wait_loaded;
 use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,8 +1,8 @@
 //! The state of streams that Redis 7.0's format lacks survives, and Redis 7.0 still reads the streams.
 
 use crate::common::{Kind, Node, Reply, wait_until};
-use crate::support::{wait_link_up, wait_synced};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
+use crate::replication::support::{wait_link_up, wait_synced};
 
 /// One stream that is written at once, and one that is written in pieces.
 const STREAMS: [(&str, i64); 2] = [("short", 3), ("long", 3000)];

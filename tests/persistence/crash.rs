@@ -5,7 +5,7 @@
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Rng, seed, wait_until};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 

@@ -1,9 +1,9 @@
 //! Durability guarantees: what the files contain after a command's reply, a full sync, or a kill.
 
 use crate::common::{Conn, Kind, Node, wait_until};
-use crate::support::fake::{await_psync, take_snapshot};
-use crate::support::wait_link_up;
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
+use crate::replication::support::fake::{await_psync, take_snapshot};
+use crate::replication::support::wait_link_up;
 use std::fs;
 use std::net::TcpListener;
 

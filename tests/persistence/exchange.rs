@@ -2,8 +2,8 @@
 
 use crate::common::conn::escape;
 use crate::common::{Kind, Node, seed};
-use crate::support::{Load, Mix};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
+use crate::replication::support::{Load, Mix};
 use std::collections::BTreeMap;
 
 /// Maps each (database, key) to a description of its value.

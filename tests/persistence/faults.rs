@@ -2,8 +2,8 @@
 //! must be informed, and no further damage may occur.
 
 use crate::common::{Conn, Kind, Launch, Node, shard_of, wait_until};
-use crate::support::{wait_link_up, wait_synced};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
+use crate::replication::support::{wait_link_up, wait_synced};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Checks that function libraries are persisted and replicated with the data.
 
 use crate::common::{Kind, Node, wait_until};
-use crate::exchange::restart_as;
+use crate::persistence::exchange::restart_as;
 
 fn load(node: &Node, name: &str) {
     let code = format!(

@@ -5,8 +5,8 @@ use std::process::Command;
 use crate::common::json::{Generator, create_huge};
 use crate::common::server::basalt_binary;
 use crate::common::{Kind, Node, seed, tool, wait_until};
-use crate::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
-use crate::wait_loaded;
+use crate::persistence::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
+use crate::persistence::wait_loaded;
 
 #[track_caller]
 fn digest_after_a_kill(node: &mut Node) -> String {

@@ -5,7 +5,7 @@
 use crate::common::conn::encode;
 use crate::common::node::Info;
 use crate::common::{Kind, Launch, Node, Rng, Server, seed, wait_until};
-use crate::support::{Load, Mix};
+use crate::replication::support::{Load, Mix};
 use basalt::config::cli::Checker;
 use basalt::persistence::check;
 use basalt::shard::limits::{SHORT_LOAD_BYTES, SHORT_LOAD_TIMEOUT};

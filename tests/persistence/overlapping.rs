@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use crate::common::{Conn, Kind, Node, info_number, seed, wait_until};
-use crate::exchange::{assert_same, contents};
-use crate::support::{Load, Mix, wait_link_up, wait_synced};
-use crate::wait_loaded;
+use crate::persistence::exchange::{assert_same, contents};
+use crate::persistence::wait_loaded;
+use crate::replication::support::{Load, Mix, wait_link_up, wait_synced};
 
 /// Slows snapshots enough that the following commands arrive in the middle of one.
 const SLOW_SAVE: &str = "CONFIG SET rdb-key-save-delay 2000";
@@ -280,7 +280,7 @@ fn a_replica_that_ends_while_it_loads_keeps_its_snapshot() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     node.replicate(listener.local_addr().unwrap().port());
     let mut link = Conn::over(listener.accept().unwrap().0).unwrap();
-    crate::support::fake::await_psync(&mut link).unwrap();
+    crate::replication::support::fake::await_psync(&mut link).unwrap();
     link.send_raw(format!("+FULLRESYNC {} 0\r\n$1000\r\nREDIS0010", "a".repeat(40)).as_bytes()).unwrap();
     wait_until("it loads", || node.info().number("loading") == 1);
     node.stop();

@@ -2,8 +2,8 @@
 //! stopped.
 
 use crate::common::{Kind, Node, seed};
-use crate::support::{Load, Mix, wait_link_up, wait_synced};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
+use crate::replication::support::{Load, Mix, wait_link_up, wait_synced};
 use std::time::Duration;
 
 const MIX: Mix = Mix { pause: Duration::from_millis(1), ..Mix::KEEPING };
@@ -72,7 +72,7 @@ fn after_a_crash_replicas_hold_what_the_primary_holds() {
             replica.replicate(primary.port);
             wait_link_up(replica);
         }
-        for round in 0..crate::crash::rounds() {
+        for round in 0..crate::persistence::crash::rounds() {
             let load = Load::start(primary.port, seed() + round as u64, MIX);
             load.wait_for(300);
             primary.kill();

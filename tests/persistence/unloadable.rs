@@ -3,7 +3,7 @@
 use crate::common::conn::encode;
 use crate::common::node::Info;
 use crate::common::{Kind, Launch, Node, Server, wait_until};
-use crate::wait_loaded;
+use crate::persistence::wait_loaded;
 use basalt::config::cli::Checker;
 use basalt::persistence::check;
 use std::fs;

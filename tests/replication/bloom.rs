@@ -2,7 +2,7 @@
 
 use crate::common::bloom::{contents, create_large, write_randomly};
 use crate::common::{Kind, Node, Rng, seed};
-use crate::support::wait_synced;
+use crate::replication::support::wait_synced;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 

@@ -2,7 +2,7 @@
 
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
 use crate::common::{Conn, Kind, Node, Reply, Sentinels, wait_until, wait_up_to};
-use crate::support::{in_parallel, wait_link_up};
+use crate::replication::support::{in_parallel, wait_link_up};
 
 const NODE: Kind = Kind::Basalt(2);
 const THRESHOLD: (&str, &str) = ("busy-reply-threshold", "20");

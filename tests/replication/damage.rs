@@ -3,8 +3,8 @@
 
 use crate::common::conn::encode;
 use crate::common::{Kind, Node, Rng, seed, wait_until};
-use crate::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{in_parallel, wait_link_up};
+use crate::replication::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
+use crate::replication::support::{in_parallel, wait_link_up};
 use std::sync::{Arc, Mutex};
 
 const OFFSET: i64 = 1000;

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::common::node::Info;
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
-use crate::support::{wait_link_up, wait_synced};
+use crate::replication::support::{wait_link_up, wait_synced};
 
 /// The DUMP payload of a hash whose field `a` expires at `AT_MS` and whose field `b` does not.
 const VALKEY_9_HASH: &[u8] =

@@ -5,7 +5,7 @@
 //! number of consecutive seeds. `BASALT_TEST_SEED` sets the first.
 
 use crate::common::{Kind, Node, amount, seed};
-use crate::support::{Load, Mix, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, wait_link_up, wait_synced};
 use std::time::{Duration, Instant};
 
 /// How many connections write at once.

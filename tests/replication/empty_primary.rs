@@ -3,7 +3,7 @@
 use crate::common::Kind::{self, Basalt, Redis};
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, Sentinels};
 use crate::common::{Conn, Node, wait_until, wait_up_to};
-use crate::support::{in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 
 const KEYS: i64 = 100;
 

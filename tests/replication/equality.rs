@@ -5,8 +5,8 @@ use crate::common::conn::encode;
 use crate::common::link::{Ending, Link};
 use crate::common::node::Info;
 use crate::common::{Node, wait_until};
-use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{Load, Mix, wait_link_up};
+use crate::replication::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
+use crate::replication::support::{Load, Mix, wait_link_up};
 
 /// No timeout ends a stalled link.
 const PATIENT: (&str, &str) = ("repl-timeout", "600");

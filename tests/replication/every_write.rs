@@ -10,7 +10,7 @@ use crate::common::contents::Contents;
 use crate::common::json::Generator;
 use crate::common::node::Info;
 use crate::common::{Conn, Kind, Node, Reply, Rng, bloom, seed, tool, wait_until};
-use crate::support::wait_synced;
+use crate::replication::support::wait_synced;
 
 /// The calls of one write after which the test gives up.
 const MAX_ATTEMPTS: usize = 1000;

@@ -2,7 +2,7 @@
 //! they follow it with a partial resync, and all end up with the same data.
 
 use crate::common::{Conn, Kind, Link, Node, seed, wait_until};
-use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 
 const DIRECTIVES: &[(&str, &str)] = &[("repl-backlog-size", "32mb"), ("repl-timeout", "60")];
 /// Directives with which the stream is idle when there are no writes.

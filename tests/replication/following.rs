@@ -3,8 +3,10 @@
 
 use crate::common::conn::{encode, encode_into};
 use crate::common::{Conn, Kind, Node, Reply, shard_of, wait_until};
-use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, await_psync, full_resync, take_snapshot};
-use crate::support::{in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::fake::{
+    Answer, FakePrimary, SnapshotFraming, await_psync, full_resync, take_snapshot,
+};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 use std::net::TcpListener;
 use std::time::Duration;
 

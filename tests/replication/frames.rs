@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use crate::common::link::{Direction, Ending};
 use crate::common::{Conn, Kind, Launch, Link, Node, Rng, info_number, wait_until};
-use crate::support::{in_parallel, wait_link_up, wait_synced, wait_synced_to};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced, wait_synced_to};
 
 const BASALT: Kind = Kind::Basalt(2);
 const PATIENT: (&str, &str) = ("repl-timeout", "2000");

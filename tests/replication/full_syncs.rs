@@ -1,7 +1,7 @@
 //! A full sync beside writers and background saves, and its progress.
 
 use crate::common::{Conn, Kind, Node, wait_until};
-use crate::support::{in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 
 /// Makes a snapshot stand still after each shard's first chunk.
 const FROZEN: &str = "10000000";

@@ -1,7 +1,7 @@
 //! `import-mode` and CLIENT IMPORT-SOURCE: a primary keeps expired keys for the tool that fills it, and evicts none.
 
 use crate::common::{Kind, Node, wait_until};
-use crate::support::{expect_replies, wait_synced};
+use crate::replication::support::{expect_replies, wait_synced};
 
 const SOURCE: &str = r#"
     CLIENT IMPORT-SOURCE maybe => -ERR syntax error

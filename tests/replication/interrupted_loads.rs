@@ -1,8 +1,8 @@
 //! A replica whose full synchronisation is interrupted either finishes it or reports that it holds nothing.
 
 use crate::common::{Kind, Node, wait_until};
-use crate::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 use std::sync::mpsc;
 
 const KEYS: i64 = 100;

@@ -3,7 +3,7 @@
 use crate::common::json::{Generator, create_huge, texts};
 use crate::common::link::Direction;
 use crate::common::{Kind, Link, Node, seed, wait_until};
-use crate::support::wait_synced;
+use crate::replication::support::wait_synced;
 
 const PATIENT: [(&str, &str); 1] = [("repl-timeout", "60")];
 

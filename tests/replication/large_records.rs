@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 
 use crate::common::{Conn, Kind, Node, wait_until};
-use crate::support::fake::{SnapshotFraming, await_psync, full_resync, take_snapshot_with};
-use crate::support::{in_parallel, wait_link_up};
+use crate::replication::support::fake::{SnapshotFraming, await_psync, full_resync, take_snapshot_with};
+use crate::replication::support::{in_parallel, wait_link_up};
 
 const MIB: usize = 1 << 20;
 const FRAMES: &str = "capa basalt-frames";

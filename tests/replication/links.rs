@@ -7,7 +7,7 @@
 use crate::common::link::{Direction, Ending};
 use crate::common::node::Info;
 use crate::common::{Conn, Kind, Link, Node, Rng, seed, wait_until};
-use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;

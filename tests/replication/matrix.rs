@@ -3,7 +3,7 @@
 
 use crate::common::link::Ending;
 use crate::common::{Kind, Link, Node, seed, wait_until};
-use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 
 #[derive(Debug)]
 struct Pair {

@@ -1,7 +1,7 @@
 //! Set member expiry: its visibility to commands, and consistency across replicas, snapshots and copies.
 
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
-use crate::support::{expect_replies, wait_synced};
+use crate::replication::support::{expect_replies, wait_synced};
 
 /// More members than the test's commands remove lazily, and enough to be written in several chunks.
 const MANY: usize = 10_000;

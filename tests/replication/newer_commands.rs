@@ -3,9 +3,9 @@
 
 use crate::common::conn::encode;
 use crate::common::{Kind, Node, info_number, wait_until};
-use crate::generator::words;
-use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{expect_replies, wait_synced};
+use crate::differential::generator::words;
+use crate::replication::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
+use crate::replication::support::{expect_replies, wait_synced};
 
 const STRINGS: &str = r#"
     MSETEX 2 a 1 b 2 NX PXAT 4000000000000 => :1

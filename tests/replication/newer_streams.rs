@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::common::server::{basalt_binary, free_port};
 use crate::common::{Conn, Kind, Node, Reply, info_number, slot_of, wait_until};
-use crate::support::{expect_replies, wait_synced};
+use crate::replication::support::{expect_replies, wait_synced};
 
 /// Creates the streams `ids` (RDB type 26), `nacks` (27) and `plain` (19). The sample file holds the same. The IDs are
 /// ahead of the clock, so no record expires.

@@ -9,8 +9,8 @@ use basalt::rdb::{crc::crc64, seal};
 use crate::common::conn::{encode, escape};
 use crate::common::server::basalt_binary;
 use crate::common::{Conn, Kind, Launch, Node, Reply, config, wait_until};
-use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync};
-use crate::support::{expect_replies, in_parallel, wait_link_up};
+use crate::replication::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync};
+use crate::replication::support::{expect_replies, in_parallel, wait_link_up};
 
 const STRING: &[u8] = b"\x00\x01k\x01v";
 const AT_MS: [u8; 8] = 4_000_000_000_000_u64.to_le_bytes();

@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use crate::common::conn::encode;
 use crate::common::server::free_port;
 use crate::common::{Conn, Kind, Node, wait_until};
-use crate::generator::words;
-use crate::support::fake::{SnapshotFraming, await_psync, full_resync};
-use crate::support::{in_parallel, wait_link_up};
+use crate::differential::generator::words;
+use crate::replication::support::fake::{SnapshotFraming, await_psync, full_resync};
+use crate::replication::support::{in_parallel, wait_link_up};
 
 const IDEMPOTENT: &str = "XADD s IDMP shop order-1 * f v";
 const EXPIRING_FIELD: &str = "HSETEX h EX 1000 FIELDS 1 f v";

@@ -3,7 +3,7 @@
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, field, number, primary_port};
 use crate::common::server::TempDir;
 use crate::common::{Conn, Kind, Launch, Node, Reply, Sentinels, Server, wait_until, wait_up_to};
-use crate::support::{in_parallel, wait_link_up};
+use crate::replication::support::{in_parallel, wait_link_up};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;

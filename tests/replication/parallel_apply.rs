@@ -3,7 +3,7 @@
 use std::thread;
 
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
-use crate::support::{in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 
 const ROUNDS: usize = 300;
 /// With three shards, each owns one of `a`, `b` and `c`.

@@ -6,7 +6,7 @@
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Launch, Node, Reply, Rng, config, info_field, seed, shard_of, wait_until};
-use crate::support::{wait_link_up, wait_synced};
+use crate::replication::support::{wait_link_up, wait_synced};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 

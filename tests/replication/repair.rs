@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::common::Kind::{Basalt, Redis};
 use crate::common::link::{Direction, Ending, Link};
 use crate::common::{Node, wait_until};
-use crate::support::{Load, Mix, expect_replies, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, expect_replies, in_parallel, wait_link_up, wait_synced};
 
 /// The keys that no test changes.
 const KEYS: i64 = 5000;

@@ -3,7 +3,7 @@
 
 use crate::common::link::Ending;
 use crate::common::{Conn, Kind, Link, Node, Reply, line_field, seed, wait_until};
-use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const PAIRS: [(Kind, Kind); 4] = [

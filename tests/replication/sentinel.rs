@@ -6,7 +6,7 @@
 
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
 use crate::common::{Conn, Kind, Node, Reply, Sentinels, seed, sized, wait_until, wait_up_to};
-use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
+use crate::replication::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::time::Instant;
 
 /// Applied only while the primary is down, so that a live primary on a busy machine is not replaced.

@@ -2,7 +2,7 @@
 
 use crate::common::sentinels::{FAILOVER_TIMEOUT, field, primary_port};
 use crate::common::{Kind, Link, Node, Reply, Sentinels, wait_until, wait_up_to};
-use crate::support::{in_parallel, wait_link_up};
+use crate::replication::support::{in_parallel, wait_link_up};
 
 const OWN: Kind = Kind::Basalt(1);
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::common::server::TempDir;
 use crate::common::{Server, skip};
-use crate::hosts::start_with_mount;
+use crate::server::hosts::start_with_mount;
 
 fn cpu_of_shard(server: &Server, shard: usize) -> Option<usize> {
     fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten().find_map(|task| {

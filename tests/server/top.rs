@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
-use crate::client_tools::terminal;
 use crate::common::server::basalt_binary;
 use crate::common::{Server, wait_until};
+use crate::server::client_tools::terminal;
 
 fn top(server: &Server) -> Command {
     let mut command = Command::new(basalt_binary());

@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 
 use crate::common::{Launch, Server, free_port, info_number, wait_until};
-use crate::{assert_recorded_replies, sample};
+use crate::upgrade::{assert_recorded_replies, sample};
 
 for_each_version!(
     the_snapshot_opens_whole,

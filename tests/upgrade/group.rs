@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::common::node::Info;
 use crate::common::{Conn, Launch, Server, free_port, wait_until};
-use crate::support::wait_synced_to;
-use crate::{released, sample};
+use crate::replication::support::wait_synced_to;
+use crate::upgrade::{released, sample};
 
 for_each_version!(a_group_resumes_from_its_state_files_and_snapshots);
 

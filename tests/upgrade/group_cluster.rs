@@ -5,8 +5,8 @@ use std::fs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::common::{Launch, Server, free_port, wait_until};
-use crate::group::{replace_addresses, with_addresses};
-use crate::sample;
+use crate::upgrade::group::{replace_addresses, with_addresses};
+use crate::upgrade::sample;
 
 fn routes_with_addresses(routes: &str, addresses: &[String]) -> String {
     let (format, summaries) = routes.split_once('\n').unwrap();

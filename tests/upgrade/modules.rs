@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::{Launch, info_number, wait_until};
-use crate::{assert_recorded_replies, sample};
+use crate::upgrade::{assert_recorded_replies, sample};
 
 for_each_version!(documents_and_filters_open_whole);
 

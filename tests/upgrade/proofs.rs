@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use crate::common::{Launch, Server, free_port, wait_until};
-use crate::group::with_addresses;
-use crate::{released, sample};
+use crate::upgrade::group::with_addresses;
+use crate::upgrade::{released, sample};
 
 /// Starts the recorded member `number`, after `edit` has changed the text of its increment.
 fn start_member(number: usize, ports: [u16; 3], edit: fn(String) -> String) -> Server {

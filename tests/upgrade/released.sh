@@ -14,7 +14,7 @@ elif [ $# -eq 0 ]; then
 fi
 
 run_suite() {
-    BASALT_RELEASED=$binary cargo test --test upgrade -- --include-ignored "$@"
+    BASALT_RELEASED=$binary cargo test --test suites -- upgrade:: --include-ignored "$@"
 }
 
 for commit; do

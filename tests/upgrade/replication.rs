@@ -5,9 +5,9 @@ use std::net::TcpListener;
 
 use crate::common::link::Ending;
 use crate::common::{Conn, Kind, Launch, Link, Server, info_field, info_number, seed, wait_until};
-use crate::support::fake::await_psync;
-use crate::support::{Load, Mix, wait_synced_to};
-use crate::{assert_recorded_replies, released, sample};
+use crate::replication::support::fake::await_psync;
+use crate::replication::support::{Load, Mix, wait_synced_to};
+use crate::upgrade::{assert_recorded_replies, released, sample};
 
 for_each_version!(a_replica_follows_the_recorded_sync_of_a_released_primary);
 

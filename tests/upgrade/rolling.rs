@@ -8,7 +8,7 @@ use crate::common::node::Info;
 use crate::common::server::TempDir;
 use crate::common::tool::run;
 use crate::common::{Conn, Launch, Reply, Server, free_port, wait_until};
-use crate::released;
+use crate::upgrade::released;
 
 /// One key in each quarter of the slots.
 const KEYS: [&str; 4] = ["b", "c", "d", "a"];

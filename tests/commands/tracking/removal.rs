@@ -1,9 +1,9 @@
 //! Invalidation of keys that are flushed, expired or evicted, or dropped from the tracking table.
 
 use super::harness::{Client, KEYS, flush_message, key, keys, launch, marker_keys, on_all_servers};
+use crate::commands::prepare_within_ttl;
 use crate::common::conn::Reply;
 use crate::common::{Kind, Launch, Node, data_bytes, info_number, wait_until, wait_until_data_fits};
-use crate::prepare_within_ttl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 

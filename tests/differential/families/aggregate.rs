@@ -1,6 +1,6 @@
 //! Generates unions and intersections of sorted sets with the AGGREGATE options of Redis 8.8.
 
-use crate::generator::{Args, Family, Gen, Rule, rule, with, words};
+use crate::differential::generator::{Args, Family, Gen, Rule, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "aggregate", rules: RULES, special: None, known: &[], check_dumps: true };

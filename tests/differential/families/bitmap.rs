@@ -2,7 +2,7 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
+use crate::differential::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "bitmap", rules: RULES, special: None, known: KNOWN, check_dumps: true };

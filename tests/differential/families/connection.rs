@@ -1,7 +1,9 @@
 //! Generates connection commands, unknown commands, arity errors, and malformed requests.
 
 use crate::common::conn::{Reply, encode};
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{
+    Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words,
+};
 
 pub(crate) const FAMILY: Family =
     Family { name: "connection", rules: RULES, special: Some((15, raw)), known: KNOWN, check_dumps: false };

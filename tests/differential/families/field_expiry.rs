@@ -2,7 +2,7 @@
 //! HSETEX with NX or XX.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
 pub(crate) const OF_REDIS: Family = family("field_expiry of Redis", REDIS_RULES);
 pub(crate) const OF_VALKEY: Family = family("field_expiry of Valkey", VALKEY_RULES);

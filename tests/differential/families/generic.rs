@@ -1,7 +1,7 @@
 //! Generates generic key commands: existence, expiry, renaming, copies, DUMP and RESTORE, SCAN, OBJECT.
 
 use super::{set_some_value, set_with_options};
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "generic", rules: RULES, special: Some((40, scan)), known: &[], check_dumps: true };

@@ -1,7 +1,9 @@
 //! Generates the hash commands that Redis 7.0 has.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{
+    Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words,
+};
 
 pub(crate) const FAMILY: Family =
     Family { name: "hash", rules: RULES, special: Some((60, special)), known: KNOWN, check_dumps: true };

@@ -1,6 +1,6 @@
 //! Generates HyperLogLog commands.
 
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "hyperloglog", rules: RULES, special: Some((80, special)), known: &[], check_dumps: true };

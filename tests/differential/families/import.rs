@@ -2,7 +2,7 @@
 //! client reads the same keys on the second connection.
 
 use super::field_expiry::KNOWN;
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "import", rules: RULES, special: Some((1, step)), known: KNOWN, check_dumps: false };

@@ -2,7 +2,7 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "list", rules: RULES, special: Some((60, special)), known: KNOWN, check_dumps: true };

@@ -23,7 +23,7 @@ pub(crate) mod string;
 pub(crate) mod transaction;
 pub(crate) mod zset;
 
-use crate::generator::{Args, Gen, with, words};
+use crate::differential::generator::{Args, Gen, with, words};
 
 /// Returns a SET of a random kind of value, for the family's other commands to work on.
 pub(crate) fn set_some_value(g: &mut Gen) -> Args {

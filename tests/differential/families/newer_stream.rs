@@ -5,7 +5,7 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "newer_stream", rules: RULES, special: Some((25, special)), known: &[], check_dumps: true };

@@ -1,7 +1,7 @@
 //! Generates Valkey's searches by polygon: small and large, concave and self-crossing, and with options that conflict.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
+use crate::differential::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "polygon", rules: RULES, special: None, known: KNOWN, check_dumps: true };

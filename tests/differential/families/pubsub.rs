@@ -1,7 +1,7 @@
 //! Generates Pub/Sub commands: every kind of subscription under both protocols, and messages from a second connection.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Step, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Step, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "pubsub", rules: &[], special: Some((1, step)), known: KNOWN, check_dumps: false };

@@ -3,7 +3,7 @@
 //! A script that writes and then touches an undeclared key may be undone and run again, which no reply may show.
 
 use super::transaction;
-use crate::generator::{Args, Compare, Family, Gen, Step, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Step, with, words};
 use sha1::{Digest, Sha1};
 
 pub(crate) const FAMILY: Family =

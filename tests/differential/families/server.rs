@@ -2,7 +2,7 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "server", rules: RULES, special: None, known: KNOWN, check_dumps: false };

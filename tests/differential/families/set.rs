@@ -5,7 +5,9 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{
+    Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words,
+};
 
 pub(crate) const FAMILY: Family =
     Family { name: "set", rules: RULES, special: Some((25, sequence)), known: KNOWN, check_dumps: true };

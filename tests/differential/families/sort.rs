@@ -3,7 +3,7 @@
 //! Where Redis leaves the order undefined (an unsorted set, equal strings), replies are compared without order.
 
 use super::set::is_newer_encoding;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "sort", rules: RULES, special: Some((2, sort_or_block)), known: KNOWN, check_dumps: true };

@@ -3,7 +3,9 @@
 use super::set_some_value;
 use crate::common::conn::Reply;
 use crate::common::contents::NEWER_STREAM_FIELDS;
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
+use crate::differential::generator::{
+    Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words,
+};
 
 pub(crate) const FAMILY: Family =
     Family { name: "stream", rules: RULES, special: Some((40, special)), known: KNOWN, check_dumps: true };

@@ -2,7 +2,7 @@
 //! that touches watched keys.
 
 use super::{bitmap, generic, set_some_value, string};
-use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub(crate) const FAMILY: Family =
     Family { name: "transaction", rules: RULES, special: Some((2, sequence)), known: KNOWN, check_dumps: false };

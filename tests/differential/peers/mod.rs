@@ -8,8 +8,8 @@ mod events;
 mod json;
 
 use crate::common::Kind;
-use crate::families;
-use crate::runner::{Setup, run_with};
+use crate::differential::families;
+use crate::differential::runner::{Setup, run_with};
 
 macro_rules! peer_tests {
     ($($name:ident: $peer:expr, $family:expr;)*) => {$(

@@ -6,7 +6,7 @@ use super::disturbances::{self, Disturbance};
 use super::nodes::Nodes;
 use super::plan::{one_of, size_up_to};
 use crate::common::{Reply, Rng};
-use crate::generator::{Args, with, words};
+use crate::differential::generator::{Args, with, words};
 
 const VALUE_BYTES: usize = 4000;
 const COLD_KEYS: usize = 3000;

@@ -11,8 +11,8 @@ use crate::common::conn::{encode, escape};
 use crate::common::contents::Contents;
 use crate::common::node::Info;
 use crate::common::{Conn, Launch, Reply, Rng, tool};
-use crate::generator::{with, words};
-use crate::runner::keys;
+use crate::differential::generator::{with, words};
+use crate::differential::runner::keys;
 
 /// The spare buffers that a node may keep for reuse, per shard.
 const SPARE_BYTES: i64 = 8 << 20;

@@ -11,8 +11,8 @@ use super::plan::{Topology, size_up_to};
 use crate::common::conn::{encode_into, is_gone};
 use crate::common::tls::ALICE;
 use crate::common::{Conn, Reply, Rng};
-use crate::generator::{Args, words};
-use crate::runner::show_args;
+use crate::differential::generator::{Args, words};
+use crate::differential::runner::show_args;
 
 /// Input of this size fits into any socket's buffer, so it needs no second thread.
 const UNBLOCKED_BYTES: usize = 32 << 10;

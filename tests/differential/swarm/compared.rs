@@ -13,9 +13,9 @@ use super::plan::{Plan, size_up_to};
 use super::templates::{self, Templates};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Flavour, Launch, Reply, Rng, Server, ok};
-use crate::families::*;
-use crate::generator::{Args, Compare, Family, Gen, Step, words};
-use crate::runner::{agree, keys, payloads};
+use crate::differential::families::*;
+use crate::differential::generator::{Args, Compare, Family, Gen, Step, words};
+use crate::differential::runner::{agree, keys, payloads};
 
 pub(super) const OF_REDIS: [&Family; 14] = [
     &bitmap::FAMILY,

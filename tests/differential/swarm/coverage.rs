@@ -8,7 +8,7 @@ use super::nodes::Nodes;
 use super::templates::Templates;
 use super::{compared, messages, noise, plan, scenes};
 use crate::common::{Reply, Rng, Server};
-use crate::generator::{Gen, Step, words};
+use crate::differential::generator::{Gen, Step, words};
 
 /// The commands that disturbances and replicas send, their aliases, and a self-test that takes seconds.
 const NOT_FROM_CLIENTS: &str =

@@ -10,7 +10,7 @@ use super::nodes::{Nodes, PATIENCE};
 use super::plan::{Plan, size_up_to};
 use super::templates;
 use crate::common::{Reply, Rng, ok, wait_up_to};
-use crate::generator::{Args, with, words};
+use crate::differential::generator::{Args, with, words};
 
 const SHORT_TTL: Duration = Duration::from_millis(20);
 /// Allows for a node's clock, which stands still within a tick.

@@ -5,7 +5,7 @@ use super::client::{Client, Interrupted};
 use super::plan::size_up_to;
 use super::templates::value;
 use crate::common::{Reply, Rng};
-use crate::generator::{with, words};
+use crate::differential::generator::{with, words};
 
 /// The commands of sender and receiver. `K` is the channel or key, and `#` the number of earlier messages.
 pub(super) const CHANNELS: [(&str, &str); 3] =

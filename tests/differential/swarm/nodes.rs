@@ -12,7 +12,7 @@ use crate::common::node::Info;
 use crate::common::server::TempDir;
 use crate::common::tls::Pki;
 use crate::common::{Conn, Launch, Reply, Server, free_port, proc, skip_part, wait_up_to};
-use crate::runner::LONGEST_STRING;
+use crate::differential::runner::LONGEST_STRING;
 
 pub(super) const DATABASES: usize = 128;
 /// A reply or a state that takes longer counts as a hang.

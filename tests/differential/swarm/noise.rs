@@ -7,7 +7,7 @@ use super::nodes::Nodes;
 use super::plan::size_up_to;
 use super::templates::{SIZED, Templates};
 use crate::common::{Reply, Rng};
-use crate::generator::{Args, words};
+use crate::differential::generator::{Args, words};
 
 /// No later write hides the loss or repetition of one of these.
 const GROWTH: &str = "INCR count%, INCR count%, APPEND text% N, APPEND long# M, RPUSH list% N, RPUSH list# ( M ), \

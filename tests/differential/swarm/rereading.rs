@@ -7,7 +7,7 @@ use super::nodes::Nodes;
 use super::plan::size_up_to;
 use super::templates::{SIZED, Templates, is_unordered};
 use crate::common::{Reply, Rng};
-use crate::generator::Args;
+use crate::differential::generator::Args;
 
 const COMMANDS: usize = 400;
 const MAX_VALUE_BYTES: usize = 1000;

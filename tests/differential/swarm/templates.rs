@@ -13,7 +13,7 @@
 
 use super::plan::{Plan, half_of, one_of, size_up_to};
 use crate::common::{Rng, bloom, json};
-use crate::generator::{Args, Compare, Family, Gen, Step, words};
+use crate::differential::generator::{Args, Compare, Family, Gen, Step, words};
 
 const MAX_COUNT: usize = 3000;
 

@@ -1,6 +1,6 @@
 //! Which node a link between groups may reach.
 
-use crate::support::Cluster;
+use crate::group::support::Cluster;
 
 #[test]
 fn a_link_for_another_node_is_refused_but_a_join_may_use_any_name() {

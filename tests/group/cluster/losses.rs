@@ -2,7 +2,7 @@
 
 use super::scene::{MOVING, Scene, Stage};
 use crate::common::{Conn, WAIT_TIMEOUT, skip, slot_of, tool, wait_until};
-use crate::support::{Cluster, DURABLE, Group, Member, Route};
+use crate::group::support::{Cluster, DURABLE, Group, Member, Route};
 use std::time::Instant;
 use std::{fs, iter, thread};
 

@@ -1,8 +1,8 @@
 //! The health check, the metrics, the console and `basalt top` in a cluster of groups.
 
 use crate::common::wait_until;
-use crate::monitoring::{assert_shows, get, open_http_ports, tool};
-use crate::support::Cluster;
+use crate::group::monitoring::{assert_shows, get, open_http_ports, tool};
+use crate::group::support::Cluster;
 
 #[test]
 fn the_tools_follow_a_cluster_through_its_creation_a_transfer_and_the_loss_of_a_group() {

@@ -1,7 +1,7 @@
 //! Two groups, a transfer between them that a test can stop at each stage, and the values that all keys must have.
 
 use crate::common::{Conn, Reply, slot_of, wait_until};
-use crate::support::{Cluster, Member, Route, key_in};
+use crate::group::support::{Cluster, Member, Route, key_in};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

@@ -3,8 +3,8 @@
 use super::scene::{MOVING, Scene, Stage};
 use crate::common::contents::Contents;
 use crate::common::{Conn, Rng, data_bytes, info_number, skip, slot_of, wait_until};
-use crate::operation::{crash_primary, make_primary};
-use crate::support::{DURABLE, Member, Route, poll};
+use crate::group::operation::{crash_primary, make_primary};
+use crate::group::support::{DURABLE, Member, Route, poll};
 use std::time::Duration;
 
 const SHARDS: [(&str, &str); 2] = [("shards", "2"), ("shards-balance", "no")];

@@ -4,7 +4,7 @@ use super::history::History;
 use super::model::{Action, Kind, NIL, Object, TRIPLE_KEYS};
 use super::requests::{Layout, Outcome, Session};
 use crate::common::Rng;
-use crate::support::Group;
+use crate::group::support::Group;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

@@ -10,7 +10,7 @@ use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
 use super::random::{MAX_FAULTS_PER_ROUND, shorten_timeout};
 use super::requests::Layout;
 use crate::common::{Rng, seed};
-use crate::support::{Cluster, DURABLE, poll};
+use crate::group::support::{Cluster, DURABLE, poll};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 

@@ -6,7 +6,7 @@
 use super::model::{Action, Object, Specification, Step};
 use super::requests::{Layout, Outcome, Session};
 use crate::common::WAIT_TIMEOUT;
-use crate::support::{Group, poll};
+use crate::group::support::{Group, poll};
 use porcupine_rs::{CheckResult, Operation, check_operations_info_timeout, check_operations_timeout};
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -6,7 +6,7 @@
 
 use super::clients::Workload;
 use crate::common::{Reply, Rng, WAIT_TIMEOUT, skip_part};
-use crate::support::{Group, Route, TIMEOUT_MS, poll};
+use crate::group::support::{Group, Route, TIMEOUT_MS, poll};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::thread;

@@ -7,7 +7,7 @@ use super::history::History;
 use super::model::{Action, Kind, Object};
 use super::requests::{Layout, Outcome, Session};
 use crate::common::{WAIT_TIMEOUT, skip};
-use crate::support::{Group, Route, TIMEOUT_MS, poll};
+use crate::group::support::{Group, Route, TIMEOUT_MS, poll};
 use std::time::Duration;
 
 const REGISTER: Object = Object { kind: Kind::Register, number: 0 };

@@ -1,7 +1,7 @@
 //! Fixed schedules of faults after which a group must make progress by itself.
 
 use crate::common::wait_until;
-use crate::support::Group;
+use crate::group::support::Group;
 
 #[test]
 fn an_interrupted_hand_over_is_tried_again() {

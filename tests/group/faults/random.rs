@@ -9,7 +9,7 @@ use super::model::Kind;
 use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
 use super::requests::Layout;
 use crate::common::{Rng, seed, skip_part};
-use crate::support::{DURABLE, Group, TIMEOUT_MS, faketime_library};
+use crate::group::support::{DURABLE, Group, TIMEOUT_MS, faketime_library};
 use std::thread;
 
 const DEFAULT_FAILOVERS: u64 = 4;

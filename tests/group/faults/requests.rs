@@ -3,7 +3,7 @@
 use super::model::{Action, Kind, NIL, Object, TRIPLE_KEYS};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Reply, shard_of};
-use crate::support::port_behind_proxy;
+use crate::group::support::port_behind_proxy;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::writers::Writers;
 use super::{crash_primary, on_primary, prepare, start, start_all, wait_for_problem};
 use crate::common::server::TempDir;
 use crate::common::{Conn, wait_until};
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 use basalt::control::group::{MAX_BUFFER_BYTES, MAX_INCOMING};
 use std::fs;
 use std::path::Path;

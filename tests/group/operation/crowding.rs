@@ -5,7 +5,7 @@ use super::start;
 use crate::common::node::Info;
 use crate::common::server::TempDir;
 use crate::common::{Conn, wait_until};
-use crate::support::Group;
+use crate::group::support::Group;
 use basalt::shard::limits::RESERVED_CONNECTIONS;
 
 const PASSWORDS: [(&str, &str); 2] = [("requirepass", "pw"), ("masterauth", "pw")];

@@ -5,7 +5,7 @@
 
 use super::{SAVES, assert_refused, end_all, kill_all, make_primary, start, start_all, wait_for_problem};
 use crate::common::{Rng, seed, wait_until};
-use crate::support::{DURABLE, Group, Member, STATE_FILE};
+use crate::group::support::{DURABLE, Group, Member, STATE_FILE};
 use basalt::config::cli::Checker;
 use basalt::control::group::MAX_KEPT_COPIES;
 use basalt::persistence::check;

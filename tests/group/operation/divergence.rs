@@ -3,7 +3,7 @@
 use super::verify::assert_equal;
 use super::{SAVES, assert_refused, make_primary, on_primary, prepare, start};
 use crate::common::{skip_part, wait_until};
-use crate::support::faketime_library;
+use crate::group::support::faketime_library;
 
 #[test]
 fn a_replica_keeps_every_write_whatever_its_limits_are() {

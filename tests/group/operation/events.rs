@@ -2,7 +2,7 @@
 
 use super::{make_primary, on_primary, start};
 use crate::common::wait_until;
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 
 const EVENTS: &str = "notify-keyspace-events";
 

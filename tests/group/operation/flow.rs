@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use super::{make_primary, start};
 use crate::common::conn::encode;
 use crate::common::{Conn, sized, wait_until};
-use crate::support::{DURABLE, Group, Member};
+use crate::group::support::{DURABLE, Group, Member};
 
 const MIB: usize = 1 << 20;
 const WINDOW_BYTES: i64 = 4 << 20;

@@ -2,7 +2,7 @@
 
 use super::{SAVES, assert_refused, end_all, on_primary, prepare, start, start_all, wait_for_problem};
 use crate::common::{Kind, Launch, Node, Server, free_port, info_field, skip, wait_until};
-use crate::support::Member;
+use crate::group::support::Member;
 use std::fs;
 use std::net::TcpListener;
 

@@ -6,7 +6,7 @@ use std::thread;
 use super::{assert_refused, make_primary, on_primary, start};
 use crate::common::conn::encode;
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::{DURABLE, Group};
+use crate::group::support::{DURABLE, Group};
 
 /// Connects to the primary, and runs commands that are separated by semicolons.
 fn session(group: &Group, lines: &str) -> Conn {

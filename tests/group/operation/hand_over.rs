@@ -3,7 +3,7 @@
 use super::writers::Writers;
 use super::{assert_refused, on_primary, start};
 use crate::common::wait_until;
-use crate::support::Group;
+use crate::group::support::Group;
 
 #[test]
 fn failover_waits_for_its_target_until_the_timeout_or_an_abort() {

@@ -7,8 +7,8 @@ use super::writers::Writers;
 use super::{SAVES, start, wait_for_problem};
 use crate::common::scripts::{SHORT_SCRIPT, send_burst};
 use crate::common::{Conn, sized, skip, wait_until};
-use crate::monitoring::tool;
-use crate::support::{DURABLE, Group, HungThreads, Member};
+use crate::group::monitoring::tool;
+use crate::group::support::{DURABLE, Group, HungThreads, Member};
 use std::io;
 use std::time::Instant;
 

@@ -26,7 +26,7 @@ mod verify;
 pub(crate) mod writers;
 
 use crate::common::{Reply, wait_until};
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 
 /// The directive with which an orderly shutdown saves a snapshot.
 const SAVES: (&str, &str) = ("save", "3600 1");

@@ -3,7 +3,7 @@
 use super::writers::Writers;
 use super::{SAVES, assert_refused, end_all, make_primary, on_primary, prepare, start, start_all, wait_for_problem};
 use crate::common::{Kind, Node, sentinels, wait_until};
-use crate::support::{Group, STATE_FILE};
+use crate::group::support::{Group, STATE_FILE};
 use std::fs;
 
 const KINDS: [Kind; 2] = [Kind::Redis, Kind::Basalt(1)];

@@ -3,7 +3,7 @@
 use super::writers::Writers;
 use super::{SAVES, assert_refused, end_all, kill_all, on_primary, start, start_all, wait_for_problem};
 use crate::common::{Rng, seed, wait_until};
-use crate::support::{DURABLE, Group};
+use crate::group::support::{DURABLE, Group};
 
 /// Restarts a replica without its data, and returns when its full sync has begun.
 fn begin_full_sync(group: &mut Group) {

@@ -4,7 +4,7 @@ use super::verify::assert_equal;
 use super::writers::Writers;
 use super::{make_primary, on_primary};
 use crate::common::wait_until;
-use crate::support::{DURABLE, Group, Route};
+use crate::group::support::{DURABLE, Group, Route};
 
 fn count(group: &Group, field: &str) -> i64 {
     group.current().into_iter().map(|member| group[member].info().number(field)).sum()

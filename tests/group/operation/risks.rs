@@ -2,8 +2,8 @@
 
 use super::{prepare, start, wait_for_problem};
 use crate::common::{skip, wait_until};
-use crate::monitoring::tool;
-use crate::support::{Member, faketime_library};
+use crate::group::monitoring::tool;
+use crate::group::support::{Member, faketime_library};
 
 #[track_caller]
 fn assert_ready_with_warning(member: &Member, warning: &str) {

@@ -2,7 +2,7 @@
 
 use super::{SAVES, end_all, make_primary, on_primary, start, start_all};
 use crate::common::{Server, wait_until};
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 use std::fs;
 
 fn load(group: &Group, body: &str) -> String {

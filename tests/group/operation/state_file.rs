@@ -2,7 +2,7 @@
 
 use super::{SAVES, make_primary, on_primary, start, wait_for_problem};
 use crate::common::{Reply, wait_until};
-use crate::support::{Member, STATE_FILE};
+use crate::group::support::{Member, STATE_FILE};
 use std::fs;
 
 #[test]

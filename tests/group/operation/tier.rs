@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use super::start;
 use super::verify::assert_equal;
 use crate::common::{info_number, wait_for_tier_writes, wait_until};
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 
 fn start_filled() -> (Group, String) {
     let group = start(&[("tier-dir", "."), ("tier-size", "80mb"), ("maxmemory", "8mb")]);

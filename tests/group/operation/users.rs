@@ -4,7 +4,7 @@ use super::{
     assert_refused, crash_primary, kill_all, make_primary, on_primary, prepare, start, start_all, wait_for_problem,
 };
 use crate::common::{Conn, wait_until};
-use crate::support::{DURABLE, Group, Member};
+use crate::group::support::{DURABLE, Group, Member};
 use std::fs;
 
 const SHARES: (&str, &str) = ("group-replicate-acl", "yes");

@@ -7,11 +7,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::{SAVES, assert_refused, make_primary, on_primary, prepare, start};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Node, Reply, Rng, seed, sized, wait_until};
-use crate::families::{
+use crate::differential::families::{
     aggregate, bitmap, field_expiry, generic, geo, hash, list, newer_stream, script, set, sort, stream, string, zset,
 };
-use crate::generator::{Args, Family, Gen, Step, words};
-use crate::support::{Group, Member};
+use crate::differential::generator::{Args, Family, Gen, Step, words};
+use crate::group::support::{Group, Member};
 
 /// A value of `rdb-key-save-delay` with which a snapshot or a digest of some thousand keys outlasts any test.
 const ENDLESS_DELAY: &str = "10000000";

@@ -1,7 +1,7 @@
 //! Clients that write during a test, and remember which writes were acknowledged.
 
 use crate::common::{Conn, wait_until};
-use crate::support::Group;
+use crate::group::support::Group;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -11,7 +11,7 @@ use super::values::{SHORT_TTL_MS, Values, now_ms};
 use crate::common::conn::escape;
 use crate::common::contents::Contents;
 use crate::common::{Conn, Kind, Node, Reply, WAIT_TIMEOUT, seed, wait_until};
-use crate::generator::{Args, with, words};
+use crate::differential::generator::{Args, with, words};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use super::values::Values;
 use crate::common::{Conn, Reply};
-use crate::generator::{Args, words};
+use crate::differential::generator::{Args, words};
 use std::collections::BTreeSet;
 
 /// The groups of arrays and of vector sets, which Basalt leaves out.

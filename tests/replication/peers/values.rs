@@ -5,7 +5,7 @@
 
 use super::grammar::Command;
 use crate::common::{Conn, Kind, Node, Reply, Rng};
-use crate::generator::Args;
+use crate::differential::generator::Args;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The longest expiry that ends during a test. All others last for days.

@@ -7,8 +7,8 @@
 
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Kind, Reply, Rng};
-use crate::families::{bitmap, generic, geo, hash, list, script, set, stream, string, zset};
-use crate::generator::{Args, Family, Gen, Step, with, words};
+use crate::differential::families::{bitmap, generic, geo, hash, list, script, set, stream, string, zset};
+use crate::differential::generator::{Args, Family, Gen, Step, with, words};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};

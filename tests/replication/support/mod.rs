@@ -1,7 +1,7 @@
 //! Shared support for the replication suites: a random write load, and comparison of nodes that should have the same
 //! data.
 
-#![allow(dead_code, unused_imports)] // each suite uses a part
+#![allow(dead_code, unused_imports)] // a general harness, of which the tests use a part
 
 pub(crate) mod fake;
 pub(crate) mod load;

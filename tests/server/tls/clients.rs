@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::server::exchange;
 use crate::common::{Rng, conn, free_port, info_field, info_number, ok};
-use crate::connection_moves::{run_pipelines, while_shuffling};
+use crate::server::connection_moves::{run_pipelines, while_shuffling};
 
 #[test]
 fn large_values_and_slow_readers_are_served_by_both_drivers() {
@@ -181,12 +181,12 @@ fn the_healthcheck_speaks_tls() {
     let (pki, foreign) = (Pki::new(), Pki::new());
     let server = pki.basalt(&[]);
     let check = |trusted: &Pki, more: &str| {
-        crate::health::check(server.port + 1, &format!("--tls --cacert {} {more}", trusted.path("ca.crt")))
+        crate::server::health::check(server.port + 1, &format!("--tls --cacert {} {more}", trusted.path("ca.crt")))
     };
     let identity = format!("--cert {} --key {}", pki.path("alice.crt"), pki.path("alice.key"));
     assert_eq!(check(&pki, &identity), Ok(()));
     let by_url = format!("-u rediss://127.0.0.1 --cacert {} {identity}", pki.path("ca.crt"));
-    assert_eq!(crate::health::check(server.port + 1, &by_url), Ok(()));
+    assert_eq!(crate::server::health::check(server.port + 1, &by_url), Ok(()));
     assert!(check(&pki, "").is_err() && check(&foreign, &identity).is_err());
 }
 

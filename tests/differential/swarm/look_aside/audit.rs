@@ -9,8 +9,8 @@ use super::items::{Class, Item};
 use super::{Application, Budget, HOT_KEYS, MIB};
 use crate::common::Reply;
 use crate::common::node::Info;
-use crate::generator::words;
-use crate::swarm::checks::eventually;
+use crate::differential::generator::words;
+use crate::differential::swarm::checks::eventually;
 
 /// The share of the capacity that may be evicted beyond twice the bytes written.
 const SLACK_PERCENT: i64 = 5;

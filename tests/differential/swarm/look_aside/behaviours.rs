@@ -7,9 +7,9 @@ use std::sync::Barrier;
 use super::items::{COLLECTIONS, Item, MAX_ITEM_BYTES, Type};
 use super::{Application, side_by_side};
 use crate::common::{Reply, Rng, ok};
-use crate::generator::{Args, with, words};
-use crate::swarm::client::{Client, Interrupted};
-use crate::swarm::nodes::{Nodes, PATIENCE};
+use crate::differential::generator::{Args, with, words};
+use crate::differential::swarm::client::{Client, Interrupted};
+use crate::differential::swarm::nodes::{Nodes, PATIENCE};
 
 pub(super) const POOL_CONNECTIONS: usize = 2000;
 const LOCKS: usize = 40;

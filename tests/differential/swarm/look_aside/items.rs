@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use crate::common::{Reply, Rng};
-use crate::generator::{Args, with, words};
-use crate::swarm::plan::size_up_to;
+use crate::differential::generator::{Args, with, words};
+use crate::differential::swarm::plan::size_up_to;
 
 pub(super) const MAX_ITEM_BYTES: usize = 3 << 20;
 const MIN_ITEM_BYTES: usize = 100;

@@ -22,7 +22,7 @@ use super::disturbances::{Disturbance, disturb};
 use super::nodes::{Nodes, PATIENCE};
 use super::plan::{Plan, Topology, always_has_tier, half_of, one_of};
 use crate::common::{Rng, raise_open_files, skip_part, wait_up_to};
-use crate::generator::{Args, words};
+use crate::differential::generator::{Args, words};
 use audit::Audit;
 use behaviours::{Behaviour, IdlePool, POOL_CONNECTIONS};
 use items::{Class, Item};

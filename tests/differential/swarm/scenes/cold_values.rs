@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Scene, Twins};
 use crate::common::Rng;
-use crate::swarm::plan::{Plan, one_of};
+use crate::differential::swarm::plan::{Plan, one_of};
 
 const KEYS: usize = 300;
 /// Lets the fetches and spills of one step end. A shorter wait would only make the races rarer.

@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::snapshots::{assert_replica_follows, begin_save, finish_snapshots};
 use super::{Scene, Twins};
 use crate::common::{Reply, Rng, ok};
-use crate::generator::{Args, words};
-use crate::swarm::checks;
-use crate::swarm::nodes::Node;
-use crate::swarm::plan::{Plan, Topology, one_of, size_up_to};
-use crate::swarm::templates::{SIZED, Templates};
+use crate::differential::generator::{Args, words};
+use crate::differential::swarm::checks;
+use crate::differential::swarm::nodes::Node;
+use crate::differential::swarm::plan::{Plan, Topology, one_of, size_up_to};
+use crate::differential::swarm::templates::{SIZED, Templates};
 
 const CLIENTS: usize = 8;
 const PIPELINES: usize = 6;

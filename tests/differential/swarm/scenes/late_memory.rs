@@ -3,8 +3,8 @@
 use super::snapshots::{begin_save, finish_snapshots};
 use super::{Scene, Twins};
 use crate::common::Rng;
-use crate::swarm::checks;
-use crate::swarm::plan::{Plan, one_of};
+use crate::differential::swarm::checks;
+use crate::differential::swarm::plan::{Plan, one_of};
 
 const KEYS: i64 = 200;
 

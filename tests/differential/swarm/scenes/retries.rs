@@ -2,8 +2,8 @@
 
 use super::{Scene, Twins};
 use crate::common::Rng;
-use crate::generator::{with, words};
-use crate::swarm::plan::{Plan, one_of};
+use crate::differential::generator::{with, words};
+use crate::differential::swarm::plan::{Plan, one_of};
 
 /// Each value has this many elements, so that a script saves only the parts that it changes.
 const ELEMENTS: usize = 600;

@@ -9,11 +9,11 @@ use super::{Scene, Twins};
 use crate::common::conn::encode;
 use crate::common::node::Info;
 use crate::common::{Launch, Reply, Rng, wait_up_to};
-use crate::generator::{Args, with, words};
-use crate::swarm::checks::wait_while_replicas_catch_up;
-use crate::swarm::nodes::{Node, PATIENCE, common_directives};
-use crate::swarm::plan::{Plan, Topology, one_of, size_up_to};
-use crate::swarm::templates::{SIZED, Templates};
+use crate::differential::generator::{Args, with, words};
+use crate::differential::swarm::checks::wait_while_replicas_catch_up;
+use crate::differential::swarm::nodes::{Node, PATIENCE, common_directives};
+use crate::differential::swarm::plan::{Plan, Topology, one_of, size_up_to};
+use crate::differential::swarm::templates::{SIZED, Templates};
 
 /// The keys of each database. Small tables move key by key, and large ones in segments.
 const KEYS: [usize; 3] = [600, 2500, 40];

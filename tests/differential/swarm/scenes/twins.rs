@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use crate::common::conn::encode;
 use crate::common::{Conn, Launch, Reply, Rng, Server};
-use crate::generator::{Args, words};
-use crate::runner::show_args;
-use crate::swarm::client::excerpts;
-use crate::swarm::nodes::{Node, Nodes, common_directives};
-use crate::swarm::templates::is_unordered;
+use crate::differential::generator::{Args, words};
+use crate::differential::runner::show_args;
+use crate::differential::swarm::client::excerpts;
+use crate::differential::swarm::nodes::{Node, Nodes, common_directives};
+use crate::differential::swarm::templates::is_unordered;
 
 const SLOTS: usize = 16384;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Scene, Twins};
 use crate::common::{Conn, Reply, Rng, wait_up_to};
-use crate::swarm::nodes::PATIENCE;
-use crate::swarm::plan::Plan;
+use crate::differential::swarm::nodes::PATIENCE;
+use crate::differential::swarm::plan::Plan;
 
 const CLIENTS: usize = 8;
 

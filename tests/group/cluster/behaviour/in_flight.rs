@@ -2,7 +2,7 @@
 
 use super::{SLOT_B, SPIN, after, assert_refused, fail_over, moved_to, primary, send, start, wait_for_blocked};
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::{Cluster, Member, Route};
+use crate::group::support::{Cluster, Member, Route};
 use std::thread;
 
 const SHARDS: [(&str, &str); 2] = [("shards", "3"), ("busy-reply-threshold", "60000")];

@@ -3,8 +3,8 @@
 use super::{SLOT_B, after, assert_refused, members, prepare, primary, replica};
 use crate::common::server::TempDir;
 use crate::common::{Conn, wait_until};
-use crate::operation::access::issue;
-use crate::support::{Cluster, Member};
+use crate::group::operation::access::issue;
+use crate::group::support::{Cluster, Member};
 use basalt::control::group::MAX_BUFFER_BYTES;
 use std::process::Command;
 

@@ -11,7 +11,7 @@ mod views;
 
 use crate::common::conn::{encode, wait_readable};
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::{Cluster, Group, Member};
+use crate::group::support::{Cluster, Group, Member};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

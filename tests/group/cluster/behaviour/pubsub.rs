@@ -3,7 +3,7 @@
 use super::{SLOT_B, after, assert_silent, members, moved_to, primary, replica, send, start, wait_for_blocked};
 use crate::common::conn::encode;
 use crate::common::{Conn, wait_until};
-use crate::support::Member;
+use crate::group::support::Member;
 use basalt::control::cluster::groups::{MAX_UNSENT_BYTES, SILENCE_MS};
 use basalt::shard::limits::WITHHELD_BUS_BYTES;
 use std::thread;

@@ -3,7 +3,7 @@
 use super::{SLOT_B, assert_refused, prepare, primary, replica, start};
 use crate::common::node::{Kind, Node};
 use crate::common::{Conn, free_port, wait_until};
-use crate::support::{Cluster, Group};
+use crate::group::support::{Cluster, Group};
 use std::fs;
 
 /// `ID` and `PORT` stand for those of the other group's primary.

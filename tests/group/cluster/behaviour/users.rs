@@ -2,7 +2,7 @@
 
 use super::{after, assert_refused, fail_over, members, prepare, primary, send, start};
 use crate::common::{Conn, wait_until};
-use crate::support::{Cluster, DURABLE};
+use crate::group::support::{Cluster, DURABLE};
 
 const SHARES: (&str, &str) = ("group-replicate-acl", "yes");
 

@@ -3,7 +3,7 @@
 use super::{SLOT_B, after, assert_refused, members, moved_to, prepare, primary, replica, send, start};
 use crate::common::node::{Kind, Node};
 use crate::common::{Conn, Reply, wait_until};
-use crate::support::{Cluster, Group, Member};
+use crate::group::support::{Cluster, Group, Member};
 use std::collections::BTreeSet;
 
 fn id(member: &Member) -> String {

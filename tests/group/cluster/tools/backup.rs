@@ -1,10 +1,10 @@
 //! `basalt backup` and `basalt restore` for groups and clusters.
 
 use super::{KEYS, PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
-use crate::cluster::scene::{Scene, Stage};
 use crate::common::server::TempDir;
 use crate::common::wait_until;
-use crate::support::{Cluster, Group};
+use crate::group::cluster::scene::{Scene, Stage};
+use crate::group::support::{Cluster, Group};
 use std::fs;
 
 /// The manual's user for backups.

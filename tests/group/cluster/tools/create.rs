@@ -2,7 +2,7 @@
 
 use super::{PATIENT, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
 use crate::common::{Kind, Node, free_port, wait_until};
-use crate::support::{Cluster, DURABLE};
+use crate::group::support::{Cluster, DURABLE};
 use std::fs;
 
 /// The manual's user for the tools.

@@ -2,7 +2,7 @@
 
 use super::{PATIENT, SAVES, assert_no_start, restart, wait_for_problem};
 use crate::common::{Conn, wait_until};
-use crate::support::{Group, Member};
+use crate::group::support::{Group, Member};
 use std::time::Duration;
 
 fn in_database_3(member: &Member) -> Conn {

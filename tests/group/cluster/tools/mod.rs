@@ -8,7 +8,7 @@ mod ways_in;
 
 use crate::common::tool::{Tool, assert_fails, assert_says, run};
 use crate::common::wait_until;
-use crate::support::{Cluster, Group, Member};
+use crate::group::support::{Cluster, Group, Member};
 
 /// A busy machine causes no failover with this timeout. A kill is still noticed at once.
 const PATIENT: (&str, &str) = ("group-timeout", "5000");

@@ -2,7 +2,7 @@
 
 use super::{PATIENT, SAVES, Tool, assert_fails, assert_says, count_to, create_line, fields, run};
 use crate::common::{Rng, data_bytes, info_number, ok, slot_of, wait_until};
-use crate::support::{Cluster, key_in};
+use crate::group::support::{Cluster, key_in};
 
 /// Makes the transfers of a group's current primary stop before the slots close.
 fn hold(cluster: &Cluster, group: usize, is_held: bool) {

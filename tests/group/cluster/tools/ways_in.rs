@@ -5,8 +5,8 @@ use super::{
     run, wait_for_problem,
 };
 use crate::common::{Kind, Node, free_port, slot_of, wait_until};
-use crate::operation::writers::Writers;
-use crate::support::{Cluster, key_in};
+use crate::group::operation::writers::Writers;
+use crate::group::support::{Cluster, key_in};
 
 #[test]
 fn a_running_group_becomes_the_first_shard_and_its_members_cannot_go_back() {

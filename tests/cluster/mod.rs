@@ -1,8 +1,5 @@
 //! Black-box tests of clusters of Basalt nodes, and of mixed Basalt and Redis clusters.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod bloom;
 mod create;
 mod empty_primary;

@@ -1,17 +1,6 @@
 //! Persistence tests: what a node writes and recovers after a clean shutdown, a kill at any moment or a disk failure,
 //! and from Redis's files.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // only partly used
-mod families;
-#[path = "../differential/generator.rs"]
-#[allow(dead_code)]
-mod generator;
-#[path = "../replication/support/mod.rs"]
-mod support;
-
 mod backup;
 mod backup_pairs;
 mod bloom;
@@ -31,7 +20,7 @@ mod overlapping;
 mod restart;
 mod unloadable;
 
-use common::{Node, Reply, wait_until};
+use crate::common::{Node, Reply, wait_until};
 
 /// Waits until a node that was started again serves its data.
 #[track_caller]

@@ -19,10 +19,8 @@
 //! A family that needs Redis 8.8 or Valkey goes into the list in `peers/mod.rs` instead.
 
 mod acl;
-#[path = "../common/mod.rs"]
-mod common;
-mod families;
-mod generator;
+pub(crate) mod families;
+pub(crate) mod generator;
 mod peers;
 mod runner;
 mod swarm;
@@ -48,22 +46,22 @@ macro_rules! family_tests {
 }
 
 family_tests! {
-    string: crate::families::string::FAMILY;
-    list: crate::families::list::FAMILY;
-    bitmap: crate::families::bitmap::FAMILY;
-    generic: crate::families::generic::FAMILY;
-    hash: crate::families::hash::FAMILY;
-    hyperloglog: crate::families::hyperloglog::FAMILY;
-    connection: crate::families::connection::FAMILY;
-    server: crate::families::server::FAMILY;
-    transaction: crate::families::transaction::FAMILY;
-    pubsub: crate::families::pubsub::FAMILY;
-    set: crate::families::set::FAMILY;
-    sort: crate::families::sort::FAMILY;
-    zset: crate::families::zset::FAMILY;
-    geo: crate::families::geo::FAMILY;
-    stream: crate::families::stream::FAMILY;
-    script: crate::families::script::FAMILY;
+    string: crate::differential::families::string::FAMILY;
+    list: crate::differential::families::list::FAMILY;
+    bitmap: crate::differential::families::bitmap::FAMILY;
+    generic: crate::differential::families::generic::FAMILY;
+    hash: crate::differential::families::hash::FAMILY;
+    hyperloglog: crate::differential::families::hyperloglog::FAMILY;
+    connection: crate::differential::families::connection::FAMILY;
+    server: crate::differential::families::server::FAMILY;
+    transaction: crate::differential::families::transaction::FAMILY;
+    pubsub: crate::differential::families::pubsub::FAMILY;
+    set: crate::differential::families::set::FAMILY;
+    sort: crate::differential::families::sort::FAMILY;
+    zset: crate::differential::families::zset::FAMILY;
+    geo: crate::differential::families::geo::FAMILY;
+    stream: crate::differential::families::stream::FAMILY;
+    script: crate::differential::families::script::FAMILY;
 }
 
 /// A script can reach further shards one after another, which two shards cannot show.

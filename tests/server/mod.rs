@@ -1,9 +1,6 @@
 //! Tests of a single node: start-up and shutdown, configuration, connections, the wire protocol, sessions, tools and
 //! drivers.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod acl;
 mod admin;
 mod balancing;

@@ -1,9 +1,6 @@
 //! Black-box tests of command behaviour: blocking, transactions, expiry and eviction, Pub/Sub, client-side caching, and
 //! exchanging values with Redis. `tests/differential` compares individual replies with Redis's.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod blocking;
 mod blocking_streams;
 mod bloom;

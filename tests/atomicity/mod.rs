@@ -3,12 +3,6 @@
 //! Each test checks a fixed number of random histories. `BASALT_ATOMICITY_SECONDS` makes it continue for that long.
 //! `BASALT_TEST_SEED` repeats the same requests.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../group/support/mod.rs"]
-#[allow(unused_imports)] // only partly used
-mod support;
-
 mod checker;
 mod checker_tests;
 mod driver;
@@ -19,11 +13,11 @@ mod omissions;
 mod replicas;
 mod workload;
 
-use common::{Flavour, Launch, Rng, Server, seed, shard_of, skip};
+use crate::common::{Flavour, Launch, Rng, Server, amount, pong, seed, shard_of, skip, slot_of};
+use crate::group::support::Group;
 use driver::Driver;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use support::Group;
 
 const CLIENTS: usize = 50;
 const WINDOWS: usize = 10 * workload::LOCKING_PERCENT.len();
@@ -36,7 +30,7 @@ enum Slots {
 }
 
 fn seconds() -> Duration {
-    Duration::from_secs(common::amount("BASALT_ATOMICITY_SECONDS", 0) as u64)
+    Duration::from_secs(amount("BASALT_ATOMICITY_SECONDS", 0) as u64)
 }
 
 /// Moves slots and connections between shards repeatedly until `over` is set. Returns the number of slot moves.
@@ -46,8 +40,7 @@ fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
         let mut ends: Vec<usize> = (1..workload::SHARDS).map(|_| rng.below(16385)).chain([0, 16384]).collect();
         ends.sort_unstable();
         let counts: Vec<String> = ends.windows(2).map(|pair| (pair[1] - pair[0]).to_string()).collect();
-        let (slot, core) =
-            (common::slot_of(conn.cmd("RANDOMKEY").text_or_nil().as_bytes()), rng.below(workload::SHARDS));
+        let (slot, core) = (slot_of(conn.cmd("RANDOMKEY").text_or_nil().as_bytes()), rng.below(workload::SHARDS));
         moves += usize::from(!conn.cmd(&format!("DEBUG CORE-SLOTS {} PIN {slot} {core}", counts.join(" "))).is_error());
         conn.ok("DEBUG SHUFFLE-CLIENTS");
     }
@@ -106,5 +99,5 @@ fn check_histories(server: &Server, slots: Slots) {
         println!("{:?}, moves: {moves:?}", driver.tally);
         assert_ne!(moves, Some(0));
     });
-    assert_eq!(server.conn().cmd("PING"), common::pong());
+    assert_eq!(server.conn().cmd("PING"), pong());
 }

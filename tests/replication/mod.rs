@@ -1,14 +1,5 @@
 //! Replication tests, with Basalt and Redis as both primary and replica, and with Sentinels.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // only partly used
-mod families;
-#[path = "../differential/generator.rs"]
-#[allow(dead_code)]
-mod generator;
-
 mod bloom;
 mod busy_scripts;
 mod damage;
@@ -43,4 +34,4 @@ mod sentinel;
 mod sentinel_hostile;
 mod sentinel_losses;
 mod stream;
-mod support;
+pub(crate) mod support;

@@ -14,17 +14,6 @@
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../differential/families/mod.rs"]
-#[allow(dead_code)] // only partly used
-mod families;
-#[path = "../differential/generator.rs"]
-#[allow(dead_code)]
-mod generator;
-#[path = "../replication/support/mod.rs"]
-mod support;
-
 /// Makes each function a test for each format version. The function gets the name of the version's folder.
 macro_rules! for_each_version {
     ($($test:ident),+) => {
@@ -55,7 +44,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use common::{Launch, Reply, Server};
+use crate::common::{Launch, Reply, Server};
 
 fn sample(version: &str, name: &str) -> PathBuf {
     let path = |suffix| Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/upgrade/{version}{suffix}/{name}"));

@@ -1,0 +1,10 @@
+//! Black-box tests of groups: real members on loopback, with faults in their processes, files, clocks and network.
+
+mod cluster;
+mod faults;
+mod monitoring;
+mod operation;
+mod primary_port;
+mod sentinel_port;
+pub(crate) mod support;
+mod uncommitted;
