@@ -37,8 +37,8 @@ def comparison(row: Row) -> Row:
     """Returns a load's row of the headline, with each loss in bold."""
 
     def ratio(column: str) -> str:
-        text = row.get(column, "")
-        if not text or text.endswith(TIE):
+        text = row[column]
+        if text.endswith(TIE):
             return without_spread(text)
         value = parse_ratio(text)
         is_loss = value < 1 if column.startswith("rate") else value > 1
@@ -49,9 +49,13 @@ def comparison(row: Row) -> Row:
         "requests/s": f"{float(row['thousand/s']) * 1000:,.0f}",
         "rate": ratio("rate ratio"),
         "CPU": ratio("CPU ratio"),
-        "CPU, two shards": ratio("two shards: CPU ratio"),
-        "rate, CPU to pogocache": ", ".join(filter(None, map(ratio, ("rate to pogocache", "CPU to pogocache")))),
     }
+
+
+def ratio_range(rows: Sequence[Row], column: str) -> str:
+    """Returns the lowest and the highest ratio among the loads that have one in `column`."""
+    ratios = [parse_ratio(row[column]) for row in rows if row[column]]
+    return f"{min(ratios):.2f} to {max(ratios):.2f}"
 
 
 class Pages:
@@ -90,12 +94,24 @@ class Pages:
         killed = next(row["median, ms"] for row in failover if row["event"] == "kill -9")
         machines = " and on ".join(dict.fromkeys(map(self.machine, quoted)))
         lead = (
-            f"Measured on {machines}, which also ran the load. *Rate* and *CPU* time per request are ratios to the "
-            "better of Redis and Valkey, with default settings. Losses are in bold."
+            f"Measured with default settings on {machines}, which also ran the load. *Rate* is Basalt's throughput "
+            "divided by that of Redis or Valkey, whichever is better, so higher is better. *CPU* is the same ratio for "
+            "CPU time per request, so lower is better. Losses are in bold. A *tie* is a difference within the "
+            "variation between rounds."
         )
-        others = (
-            f"A key takes {key['Basalt']} bytes beyond its data (Redis {key['Redis']}, Valkey {key['Valkey']}). "
-            f"A group takes writes again {killed} ms after its primary is killed."
+        notes = (
+            (
+                f"With two active shards, the CPU ratio of the last {len(loads)} loads is "
+                f"{ratio_range(loads, 'two shards: CPU ratio')}."
+            ),
+            (
+                f"On the mixed SET and GET loads, Basalt has {ratio_range(throughput, 'rate to pogocache')} times the "
+                f"throughput of pogocache, and takes {ratio_range(throughput, 'CPU to pogocache')} times its CPU time "
+                "per request."
+            ),
+            f"A string key takes {key['Basalt']} bytes beyond its data (Redis {key['Redis']}, Valkey {key['Valkey']}).",
+            f"A group accepts writes again {killed} ms after its primary is killed.",
         )
         table = format_table([comparison(row) for row in throughput + loads])
-        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, textwrap.fill(others, LINE_WIDTH)])
+        items = (textwrap.fill(note, LINE_WIDTH, initial_indent="- ", subsequent_indent="  ") for note in notes)
+        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, "\n".join(items)])
