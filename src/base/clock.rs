@@ -48,6 +48,7 @@ pub fn steady_ms() -> u64 {
 }
 
 /// Microseconds on the clock of [`steady_ms`].
+#[inline(never)]
 pub(crate) fn steady_us() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     (STEADY_ORIGIN + START.get_or_init(Instant::now).elapsed()).as_micros() as u64
@@ -60,6 +61,7 @@ pub fn unix_ms() -> u64 {
 }
 
 /// Unix time in microseconds.
+#[inline(never)]
 pub fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }

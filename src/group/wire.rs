@@ -72,6 +72,7 @@ macro_rules! wire_enum {
 pub(crate) use {wire_enum, wire_struct};
 
 impl Wire for u64 {
+    #[inline(never)]
     fn write(&self, out: &mut String) {
         out.push_str(itoa::Buffer::new().format(*self));
         out.push(' ');

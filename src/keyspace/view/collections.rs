@@ -98,12 +98,12 @@ impl KeyView<'_> {
         // key to find out which.
         let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any_due(self.now.unix_ms);
         if is_due(self.space) || self.borrowed.as_deref().is_some_and(is_due) {
-            self.expire_fields_of(key, named);
+            self.expire_fields_of(key, &mut { named });
         }
     }
 
     #[cold]
-    fn expire_fields_of<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
+    fn expire_fields_of(&mut self, key: &[u8], named: &mut dyn Iterator<Item = &[u8]>) {
         let hash = self.hash(key);
         let Some(place) = self.lookup(key) else { return };
         let (db, now_ms) = (self.db, self.now.unix_ms);
