@@ -38,6 +38,11 @@ impl Error {
         Error::with(pieces.concat())
     }
 
+    /// Converts `error` for a command that has its own reply to a key of the wrong type.
+    pub(crate) fn of_value(error: ValueError, wrong_type: Error) -> Error {
+        if error == ValueError::WrongType { wrong_type } else { error.into() }
+    }
+
     /// `ERR invalid expire time in 'NAME' command`.
     pub fn invalid_expire(command: &str) -> Error {
         Error::with(format!("ERR invalid expire time in '{command}' command"))

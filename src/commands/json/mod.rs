@@ -126,7 +126,7 @@ fn root_of(document: CollectionRef<'_, Document>) -> Json<'_> {
 }
 
 fn key_error(error: ValueError) -> Error {
-    if error == ValueError::WrongType { WRONG_KEY_TYPE } else { error.into() }
+    Error::of_value(error, WRONG_KEY_TYPE)
 }
 
 /// Returns the document at `key` for a read command.

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{bytes_of, delete};
 use crate::commands::options::keyword;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{StrRef, ValueError};
+use crate::keyspace::StrRef;
 use crate::resp::Args;
 
 const DIGEST_DIGITS: usize = 16;
@@ -71,11 +71,7 @@ pub(crate) fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let holds = match args.len() {
         2 => true,
-        4 => match ctx
-            .keys
-            .string_for_write(key)
-            .map_err(|error| if error == ValueError::WrongType { NOT_A_STRING_ERROR } else { error.into() })?
-        {
+        4 => match ctx.keys.string_for_write(key).map_err(|error| Error::of_value(error, NOT_A_STRING_ERROR))? {
             None => false,
             value => Comparison::from_word(args.get(2)).ok_or(INVALID_CONDITION_ERROR)?.holds(value, args.get(3))?,
         },

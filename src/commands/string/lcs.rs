@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::bytes_of;
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{StrRef, ValueError};
+use crate::keyspace::StrRef;
 use crate::resp::Args;
 
 /// The bytes per cell of a full LCS table, which the size limit assumes.
@@ -98,8 +98,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Bytes, Error> {
         Ok(Some(StrRef::Shared(bytes))) => Ok(bytes.clone()),
         Ok(Some(value)) => Ok(Bytes::copy_from_slice(bytes_of(value, &mut itoa::Buffer::new()))),
         Ok(None) => Ok(Bytes::new()),
-        Err(error @ (ValueError::Unreadable | ValueError::Deferred)) => Err(error.into()),
-        Err(ValueError::WrongType) => Err(Error::text("ERR The specified keys must contain string values")),
+        Err(error) => Err(Error::of_value(error, Error::text("ERR The specified keys must contain string values"))),
     }
 }
 
