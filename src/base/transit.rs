@@ -39,6 +39,10 @@ impl Transit {
         transit
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }

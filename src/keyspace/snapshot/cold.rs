@@ -21,8 +21,7 @@ struct ColdKey {
     entry: Entry,
     stub: Stub,
     /// What the key counts in the snapshot's queue.
-    bytes: usize,
-    _transit: Transit,
+    transit: Transit,
 }
 
 #[derive(Debug)]
@@ -69,8 +68,8 @@ impl Snapshot {
         rare_path!("a snapshot fetches a cold value");
         // The lists of keys and stubs may be half empty.
         let bytes = entry.heap_bytes() + 2 * size_of::<ColdKey>();
-        let key = ColdKey { db, entry: entry.duplicate_key(), stub: stub.clone(), bytes, _transit: Transit::of(bytes) };
-        self.queued_bytes += key.bytes;
+        let key = ColdKey { db, entry: entry.duplicate_key(), stub: stub.clone(), transit: Transit::of(bytes) };
+        self.queued_bytes += key.transit.bytes();
         self.cold.waiting_bytes += stub.max_plain_len();
         self.cold.waiting.push_back(key);
     }
@@ -80,7 +79,7 @@ impl Snapshot {
         self.cold.blocks_walk = self.cold.fetched.is_empty();
         let (mut window, values) = self.cold.fetched.pop_front()?;
         let key = window.keys.pop()?;
-        self.queued_bytes -= key.bytes;
+        self.queued_bytes -= key.transit.bytes();
         match values.get(window.keys.len()) {
             Ok(bytes) => key.stub.with_value(bytes, |value| self.write_fetched(key.db, &key.entry, value)),
             Err(_) => self.cold.has_loss = true,
