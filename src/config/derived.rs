@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::directives::Config;
 use super::fields::{AppendFsync, Balance, Permission, RdbDialect, TlsAuthClients};
@@ -20,6 +21,11 @@ impl Config {
     #[inline]
     pub fn max_bulk_bytes(&self) -> u64 {
         self.proto_max_bulk_len.min(MAX_BULK_BYTES)
+    }
+
+    /// Returns `tcp-keepalive`, the idle time before TCP keepalive probes. Zero disables them.
+    pub(crate) fn keepalive(&self) -> Duration {
+        Duration::from_secs(self.tcp_keepalive.into())
     }
 
     /// Returns whether `appendfsync always` is in effect. If so, a reply is held back until the writes that it depends

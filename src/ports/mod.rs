@@ -111,10 +111,6 @@ impl Env {
     fn wake_after(&mut self, delay: Duration) -> Instant {
         self.wake_at(self.now + delay)
     }
-
-    fn keepalive(&self) -> Duration {
-        Duration::from_secs(self.config.tcp_keepalive.into())
-    }
 }
 
 struct Ports {

@@ -53,7 +53,7 @@ fn template(config: &Config) -> Target {
         host: String::new(),
         port: 0,
         from: config.bind_source_addr.parse().ok(),
-        keepalive: Duration::from_secs(config.tcp_keepalive.into()),
+        keepalive: config.keepalive(),
         // `Bus` enforces the send buffer limit itself, because the limit may change while a link is open.
         max_unsent_bytes: usize::MAX,
         tls: config.cluster_tls(),

@@ -151,7 +151,7 @@ impl PrimaryPort {
             host: self.primary_ip.map_or(address.host, |ip| ip.to_string()),
             port: address.port,
             from: env.config.bind_source_addr.parse().ok(),
-            keepalive: env.keepalive(),
+            keepalive: env.config.keepalive(),
             max_unsent_bytes: greeting.len(),
             tls: env.config.replication_tls(),
         };
@@ -203,7 +203,7 @@ impl PrimaryPort {
         if caller.has_left(env.now) {
             return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
         }
-        net::prepare_tcp(&caller.fd, env.keepalive());
+        net::prepare_tcp(&caller.fd, env.config.keepalive());
         self.relays.join(io, env, caller.fd, connection.into_bare(), input);
     }
 
