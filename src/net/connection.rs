@@ -71,12 +71,6 @@ pub(crate) fn disable_tcp_nodelay(fd: &impl AsFd) -> io::Result<()> {
     SockRef::from(fd).set_tcp_nodelay(false)
 }
 
-/// Returns, for each connection, whether the peer has closed or reset it, even if unread data remains. Uses one system
-/// call.
-pub(crate) fn detect_hang_ups(fds: &[RawFd]) -> Vec<bool> {
-    sys::poll_now(fds, libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR)
-}
-
 /// Returns whether sending to the peer has become impossible. A peer that has only half-closed may still read.
 pub(crate) fn is_broken(fd: RawFd) -> bool {
     sys::poll_now(&[fd], libc::POLLHUP | libc::POLLERR) == [true]
@@ -97,7 +91,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::runtime::unread_bytes;
+    use crate::runtime::{detect_hang_ups, unread_bytes};
 
     #[test]
     fn short_retransmission_pauses_come_with_a_long_timeout() {

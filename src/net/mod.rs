@@ -16,10 +16,12 @@ pub(crate) mod resolver;
 pub(crate) mod tls;
 
 pub(crate) use connection::{
-    Endpoints, detect_hang_ups, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse, retransmit_often,
+    Endpoints, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse, retransmit_often,
 };
 pub use known_names::MAX_KNOWN_NAMES;
 pub(crate) use links::{Links, Target};
 pub(crate) use listen::{ListenError, OwnListener, addresses_overlap, check_address_is_free, listen_tcp, listen_unix};
 pub use resolver::LOOKUP_PATIENCE;
 pub(crate) use resolver::Resolver;
+
+pub(crate) use crate::runtime::detect_hang_ups;

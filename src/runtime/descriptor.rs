@@ -56,9 +56,10 @@ pub(super) fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR | libc::EAGAIN))
 }
 
-/// Returns whether the peer has closed or reset the connection.
-pub(super) fn has_hung_up(fd: RawFd) -> bool {
-    sys::poll_now(&[fd], libc::POLLRDHUP) == [true]
+/// Returns, for each connection, whether the peer has closed or reset it, even if unread data remains. Uses one system
+/// call.
+pub(crate) fn detect_hang_ups(fds: &[RawFd]) -> Vec<bool> {
+    sys::poll_now(fds, libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR)
 }
 
 /// Returns the number of bytes waiting in the socket's receive queue.

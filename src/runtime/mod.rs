@@ -49,7 +49,7 @@ mod transport;
 mod worker;
 
 pub use descriptor::unread_bytes;
-pub(crate) use descriptor::unsent_bytes;
+pub(crate) use descriptor::{detect_hang_ups, unsent_bytes};
 pub(crate) use io::SharedListeners;
 pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
 pub use mailbox::{Links, Members};

@@ -49,7 +49,7 @@ impl<M> Io<M> {
         let (input, started) = (mem::take(&mut layer.handshake_input), Instant::now());
         // The first answer is the costly one, and no client can finish without it. In a storm, many have given up.
         let is_greeting = mem::take(&mut layer.awaits_greeting) && layer.is_greeting(&input);
-        if is_greeting && self.fd(id).is_some_and(descriptor::has_hung_up) {
+        if is_greeting && self.fd(id).is_some_and(|fd| descriptor::detect_hang_ups(&[fd]) == [true]) {
             return Some(self.on_transport_closed(id, None));
         }
         let completed = self.on_encoded_input(id, &input);
