@@ -1,6 +1,6 @@
 # From the top of the repository:
-#   docker build -f deploy/container/Dockerfile -t basalt:0.1.0 .
-#   docker build -f deploy/container/Dockerfile -t basalt:0.1.0-redis --target redis-compatible .
+#   docker build -f deploy/container/Dockerfile -t basalt:0.5.0 .
+#   docker build -f deploy/container/Dockerfile -t basalt:0.5.0-redis --target redis-compatible .
 # Both base images must be Debian or derived from it, and the second must not have an older glibc than the first.
 ARG RUST_IMAGE=rust:1-bookworm
 ARG DEBIAN_IMAGE=debian:bookworm-slim
@@ -9,6 +9,8 @@ FROM ${RUST_IMAGE} AS build
 ARG PROFILE=dist
 # A file in the folder "prebuilt", which is then used instead of compiling.
 ARG BINARY=
+# The commit that the compiled binary reports, as HASH or HASH-dirty. deploy/release.sh sets it.
+ARG BASALT_COMMIT=
 WORKDIR /source
 COPY . .
 RUN if [ -n "$BINARY" ]; then install -D "$BINARY" /built/bin/basalt; \

@@ -72,7 +72,7 @@ spec:
             matchLabels: {app: basalt}
       containers:
         - name: basalt
-          image: basalt:0.1.0
+          image: basalt:0.5.0
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -198,7 +198,7 @@ spec:
             matchLabels: {app: basalt-sentinel}
       containers:
         - name: basalt
-          image: basalt:0.1.0
+          image: basalt:0.5.0
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

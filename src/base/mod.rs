@@ -31,4 +31,5 @@ pub(crate) mod sync;
 #[expect(unsafe_code)]
 pub(crate) mod sys;
 pub(crate) mod transit;
+pub(crate) mod version;
 pub(crate) mod write_waits;

@@ -12,6 +12,7 @@ use std::path::{self, Path};
 use super::directives::Config;
 use super::error::{ConfigError, Origin};
 use super::parse::{Reader, Review, edit_distance};
+use crate::base::version::VERSION;
 use crate::types::quote::{quote, split_quoted};
 
 /// The environment variable that holds the default of `protected-mode`. It is meant for container images.
@@ -224,7 +225,8 @@ that has no effect. It starts nothing and writes no file. The exit status is 1 i
 
 /// Returns the output of `--version`, in redis-server's format.
 pub fn version_line() -> String {
-    format!("Basalt server v={} malloc=mimalloc bits={}", env!("CARGO_PKG_VERSION"), usize::BITS)
+    let dirty = u8::from(VERSION.is_dirty);
+    format!("Basalt server v={} sha={}:{dirty} malloc=mimalloc bits={}", VERSION.number, VERSION.commit, usize::BITS)
 }
 
 const EXAMPLES: &str = "\

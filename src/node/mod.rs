@@ -21,6 +21,7 @@ use crate::acl::file::DeclaredUsers;
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
+use crate::base::version::VERSION;
 use crate::base::{cgroup, memory};
 use crate::commands::Flags;
 use crate::commands::identity::REPORTED_VERSION;
@@ -135,8 +136,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let shards = placement.shards.len();
     raise_file_limit_or_lower_maxclients(&mut config, shards)?;
     info!(
-        "Basalt {} starts: {shards} shard{} on {} CPUs, PID: {}",
-        env!("CARGO_PKG_VERSION"),
+        "Basalt {VERSION} starts: {shards} shard{} on {} CPUs, PID: {}",
         if shards == 1 { "" } else { "s" },
         cpus.len(),
         std::process::id()

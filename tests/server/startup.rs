@@ -120,6 +120,30 @@ fn version_and_help() {
     assert!(said.contains("Usage") && said.contains("--port"), "{said}");
 }
 
+#[test]
+fn the_version_line_info_the_log_and_top_name_the_same_build() {
+    let server = Server::basalt(&["--loglevel", "notice"]);
+    if !server.is_basalt_or_skip("Basalt's version") {
+        return;
+    }
+    let mut conn = server.conn();
+    let fields = ["basalt_version", "redis_git_sha1", "redis_git_dirty"];
+    let [number, commit, dirty] = fields.map(|field| info_field(&mut conn, field).unwrap());
+    assert_eq!(number, env!("CARGO_PKG_VERSION"));
+    assert!(commit.len() == 8 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()), "{commit}");
+    let (_, line) = Launch::basalt().bare().args(&["--version"]).run();
+    assert!(line.contains(&format!(" v={number} sha={commit}:{dirty} ")), "{line}");
+
+    let version = match (commit.as_str(), dirty.as_str()) {
+        ("00000000", _) => number,
+        (_, "0") => format!("{number} ({commit})"),
+        _ => format!("{number} ({commit}-dirty)"),
+    };
+    wait_until("the version is logged", || server.log().contains(&format!("Basalt {version} starts")));
+    let (_, screen) = Launch::basalt().bare().args(&["top", "--once", "-p", &server.port.to_string()]).run();
+    assert!(screen.contains(&format!("version {version}")), "{screen}");
+}
+
 const FILE: &str = "# the operator's own words\nport {port}\nbind 127.0.0.1\ndir {dir}\nsave \"\"\n\nmaxmemory 5mb\n\
      maxmemory-policy \"allkeys-lru\"\ntimeout 300\nrequirepass 'se\"cret'\nslowlog-max-len 77\n";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, Stat, age, bytes, count, microseconds, percent, printable, share};
 use super::{Fields, Info};
+use crate::base::version::Version;
 
 /// The CPU utilization above which a shard is highlighted.
 const CPU_ALARM_THRESHOLD: f64 = 0.9;
@@ -106,9 +107,14 @@ pub(super) fn format_or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) 
 }
 
 pub(super) fn summary(now: &InfoSnapshot) -> Vec<String> {
+    let version = Version {
+        number: now.text("basalt_version"),
+        commit: now.text("redis_git_sha1"),
+        is_dirty: now.text("redis_git_dirty") == "1",
+    };
     let facts = [
         format!("{} on port {}", now.role(), now.text("tcp_port")),
-        format!("version {}", now.text("basalt_version")),
+        format!("version {version}"),
         now.text("multiplexing_api").to_owned(),
         format!("up {}", age(now.number("uptime_in_seconds"))),
     ];

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::session::mode;
 use super::{replication, sentinel, usage};
 use crate::base::margin::Margin;
+use crate::base::version::VERSION;
 use crate::base::{clock, memory, sys};
 use crate::commands::Error;
 use crate::commands::identity::Mode;
@@ -388,7 +389,9 @@ fn server_info(env: &Env, driver: DriverKind) -> ServerInfo {
         });
     }
     ServerInfo {
-        basalt_version: env!("CARGO_PKG_VERSION").into(),
+        basalt_version: VERSION.number.into(),
+        git_sha1: VERSION.commit.into(),
+        git_dirty: VERSION.is_dirty,
         mode: mode(config),
         os: sys::operating_system(),
         monotonic_clock: if cfg!(target_arch = "x86_64") { "X86 TSC" } else { "POSIX clock_gettime" }.into(),
