@@ -17,7 +17,7 @@ groups:
         expr: rate(basalt_core_cpu_seconds_total[5m]) > 0.9
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} uses over 90 % of core {{ $labels.core }}"}
+        annotations: {summary: "{{ $labels.instance }} uses over 90 % of a CPU for shard {{ $labels.core }}"}
       # The commands of monitoring and maintenance would dominate a quiet node.
       - alert: BasaltSlowCommands
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|save|client.list|memory.prefixes|(cluster|config|group|hotkeys|latency|slowlog).*"}[5m]))) > 0.01

@@ -135,7 +135,7 @@ def main(stack):
     stack.enter_context(running(*CLI, "-r", -1, "-i", 0.01, "INCR", HOSTILE + "\x1b" + "W" * 300))
     page = Browser(stack)
     page.call("Page.navigate", url=f"http://default:{PASSWORD}@127.0.0.1:{HTTP_PORT}/")
-    for selector, text in [("#cores", "%"), ("#hot-keys", HOSTILE + r"\x1b"), ("#largest-keys", HOSTILE), ("#clients", "incr"),
+    for selector, text in [("#shards", "%"), ("#hot-keys", HOSTILE + r"\x1b"), ("#largest-keys", HOSTILE), ("#clients", "incr"),
                            ("#replication", "online"), ("#memory-by-type", "string"), ("#latency .legend", "µs")]:
         page.shows(selector, text)
     cli("EVAL", "for i = 1, 1e7 do end", "0", HOSTILE)
