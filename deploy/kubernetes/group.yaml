@@ -1,4 +1,6 @@
-# A primary, two replicas and three Sentinels. The group is named "group".
+# A primary, two replicas and three Sentinels, which monitor the primary under the name "group".
+# Despite the file's name, this is not a Basalt group: a failover can lose acknowledged writes.
+# For a group, use quorum-group.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:
