@@ -1,9 +1,10 @@
 #!/bin/bash
-# install.sh [git] [package] [deb]: installs the last commit in these ways, by default in all three, and checks that
-# each result serves outside the checkout.
+# install.sh [git] [package] [archive] [deb]: installs the last commit in these ways, by default in all four, and checks
+# that each result names that commit and serves outside the checkout.
 #
 #   git       `cargo install --git`, with the newest dependencies
 #   package   `cargo install --locked` from the unpacked `cargo package`
+#   archive   deploy/release.sh
 #   deb       deploy/debian/build.sh, and then package.sh. Needs root, cargo-deb, debootstrap and systemd-nspawn.
 #
 # Needs redis-cli. PROFILE is the cargo profile, by default release. CARGO_TARGET_DIR keeps the builds for another run.
@@ -21,6 +22,9 @@ CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$work/target}")
 export CARGO_TARGET_DIR
 git clone --quiet --bare "$(dirname "$0")/../.." "$work/basalt.git"
 cd "$work"
+commit=$(git -C basalt.git rev-parse HEAD)
+# With CARGO_TARGET_DIR, this replaces a build of an earlier commit. It is no hash, so it cannot hide a failure.
+export BASALT_COMMIT=test-$commit
 
 cli() { redis-cli -s "$data/socket" "$@"; }
 
@@ -41,8 +45,9 @@ stop() {
     node=
 }
 
-# The binary $1 runs a script, and keeps its key across a restart.
+# The binary $1 names the commit, runs a script, and keeps its key across a restart.
 serves() {
+    [[ $("$1" --version) == *" sha=${commit:0:8}:0 "* ]]
     data=$(mktemp -d -p "$work")
     start "$1"
     [ "$(cli eval "return redis.call('set', KEYS[1], 'value')" 1 key)" = OK ]
@@ -72,6 +77,16 @@ from_package() {
     serves "$work/package/bin/basalt"
 }
 
+from_archive() {
+    git clone --quiet basalt.git checkout
+    cargo install --quiet --locked --path checkout --profile "$profile" --root built
+    checkout/deploy/release.sh --binary built/bin/basalt --output archive archive
+    rm -rf checkout built
+    (cd archive && sha256sum --check --quiet ./*.sha256 && tar -x -f ./*.tar.gz --strip-components 1)
+    grep -q 'Lua.org, PUC-Rio' archive/THIRD-PARTY-NOTICES
+    serves "$work/archive/basalt"
+}
+
 from_deb() {
     git clone --quiet basalt.git checkout
     checkout/deploy/debian/build.sh --quiet --profile "$profile" --output "$work/basalt.deb"
@@ -85,14 +100,15 @@ from_deb() {
     ./package.sh "${TREE:-tree}" basalt.deb
 }
 
-[ $# -gt 0 ] || set -- git package deb
+[ $# -gt 0 ] || set -- git package archive deb
 for way; do
     echo "== $way"
     case $way in
     git) from_git ;;
     package) from_package ;;
+    archive) from_archive ;;
     deb) from_deb ;;
-    *) echo "usage: $0 [git] [package] [deb]" >&2 && exit 2 ;;
+    *) echo "usage: $0 [git] [package] [archive] [deb]" >&2 && exit 2 ;;
     esac
 done
 echo passed

@@ -1,0 +1,72 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # The binary needs at most this image's glibc, which the container images also have.
+    container: rust:1-bookworm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The checkout belongs to the runner's user, not to the container's.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: apt-get update && apt-get install -y --no-install-recommends dpkg-dev redis-tools
+      - run: cargo install --locked cargo-deb
+      - run: deploy/release.sh --tag "$GITHUB_REF_NAME" archive deb
+      - run: tar -xf target/artifacts/*.tar.gz -C target && tests/smoke.sh target/basalt-*/basalt
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.runner }}
+          path: target/artifacts
+
+  image:
+    needs: build
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-${{ matrix.runner }}
+          path: target/packages
+      - run: tar -xf target/packages/*.tar.gz -C target
+      - run: deploy/release.sh --tag "$GITHUB_REF_NAME" --binary target/basalt-*/basalt image
+      - uses: actions/upload-artifact@v4
+        with:
+          name: images-${{ matrix.runner }}
+          path: target/artifacts
+
+  draft:
+    needs: image
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          path: artifacts
+          merge-multiple: true
+      - env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: >-
+          gh release create "$GITHUB_REF_NAME" artifacts/* --draft --verify-tag --title "Basalt ${GITHUB_REF_NAME#v}"
+          --notes "Before you upgrade, read $GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/deploy/manual/upgrade.md"
