@@ -9,6 +9,7 @@ mod links;
 mod profiles;
 mod rust_version;
 mod shared_state;
+mod version;
 
 use std::fs;
 use std::path::{Path, PathBuf};

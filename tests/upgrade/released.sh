@@ -10,7 +10,7 @@ first=87393bf
 if [ -n "${BASALT_RELEASED:-}" ]; then
     set -- "${1:-$first}"
 elif [ $# -eq 0 ]; then
-    set -- "$first" 7163354 a1d9f20c
+    set -- "$first" 7163354 a1d9f20c c95e8329
 fi
 
 run_suite() {
