@@ -132,24 +132,38 @@ fn clients() -> Table {
             bytes(shard::STALLED_INPUT_BYTES),
             "Its socket is not read until it can resume, so TCP holds the sender back.",
         )
-        .row("unread replies and messages (`omem`), shared ones in full", directive("client-output-buffer-limit"), CLOSED)
         .row(
-            "unread replies, if that limit and `maxmemory-clients` are off",
-            format!("{} to {}", bytes(shard::MIN_OUTPUT_PAUSE_BYTES), bytes(shard::OUTPUT_PAUSE_BYTES)),
-            "The client's further commands are postponed until it reads, writes more than its replies take, or closes.",
+            "unread replies and messages (`omem`), including data shared with other clients",
+            directive("client-output-buffer-limit"),
+            CLOSED,
         )
-        .row("postponed commands", directive("client-query-buffer-limit"), "They run.")
         .row(
-            "a request and a reply that need no credit, once half of [the headroom](memory.md#headroom) may be in use",
+            "unread replies, if `client-output-buffer-limit` and `maxmemory-clients` are off",
+            format!("{} to {}", bytes(shard::MIN_OUTPUT_PAUSE_BYTES), bytes(shard::OUTPUT_PAUSE_BYTES)),
+            "The client's further commands are postponed until it reads or closes. The limit grows by the bytes that \
+             the client has sent since it last read, unless the headroom is used up.",
+        )
+        .row(
+            "size of the commands that are postponed because of unread replies",
+            directive("client-query-buffer-limit"),
+            "The node runs them although the client has not read, so its unread replies grow.",
+        )
+        .row(
+            "once half of [the headroom](memory.md#headroom) may be in use: size of a request; of a reply",
             format!("{}; {}", bytes(runtime::FIRST_RECEIVE_BYTES), bytes(shard::MIN_CREDIT_BYTES)),
-            "A larger one reserves at most half of the free headroom, or waits. The oldest may always finish.",
+            "A larger one must first reserve its memory (*credit*), and waits if it needs over half of the free \
+             headroom. The client that has waited longest gets its credit regardless.",
         )
         .row(
             "unfinished requests that wait for credit",
             "a quarter of the headroom",
             "Long commands and blocks are received one at a time, so a slow sender delays the others.",
         )
-        .row("wait of a large value for memory", format!("{} s", shard::MAX_VALUE_WAIT_MS / 1000), CLOSED)
+        .row(
+            "time that a large incoming value waits for memory",
+            format!("{} s", shard::MAX_VALUE_WAIT_MS / 1000),
+            CLOSED,
+        )
         .row(
             "memory in transit beyond the headroom",
             "1/16 of the memory",
@@ -158,24 +172,24 @@ fn clients() -> Table {
         .row(
             &format!("memory of all clients (`tot-mem`), at least {}", bytes(shard::MIN_MAXMEMORY_CLIENTS_BYTES)),
             directive("maxmemory-clients"),
-            "The node closes the largest and logs it.",
+            "The node closes the largest client and logs it.",
         )
         .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
         .row(
             "replies that one connection awaits from other shards; size of their requests",
             format!("{}; {}", shard::MAX_PENDING_REPLIES, bytes(shard::MAX_IN_FLIGHT_BYTES)),
-            "Its further commands wait until half of the replies have arrived. With `maxmemory`, the number starts at 1 \
-             and grows as far as the replies are small.",
+            "Its further commands wait until half of the replies have arrived. With `maxmemory`, a connection may \
+             await only one reply at first, and more if its replies are small.",
         )
         .row(
             "keys of one connection's [sequenced commands](shards.md#commands-over-several-shards) in flight",
             shard::SEQUENCED_KEYS_PER_CLIENT,
-            "Its further commands wait for all replies. Other arguments count as keys too, and a slow command, \
-             such as `LRANGE` or `SETRANGE`, counts as some more. A `MULTI` block with a slow command reaches \
-             the limit.",
+            "Its further commands wait for all replies. Other arguments count as keys too, and a slow command, such \
+             as `LRANGE` or `SETRANGE`, counts as several extra keys. A `MULTI` block with a slow command reaches the \
+             limit.",
         )
         .row(
-            "one shard's bundles of sequenced commands in flight; keys in one",
+            "batches (*bundles*) of sequenced commands that one shard has in flight; keys in one bundle",
             format!("{}; {}", shard::BUNDLES_IN_FLIGHT, shard::BUNDLE_KEYS),
             "Further commands over several shards take locks. A full bundle is followed by another.",
         )
@@ -202,17 +216,18 @@ fn commands_and_scripts() -> Table {
             ),
         )
         .row(
-            "commands of one connection in one turn",
+            "commands of one connection in one tick",
             shard::COMMANDS_PER_TURN,
             "The shard serves its other clients before this one resumes.",
         )
         .row(
-            "replies to one connection in one turn",
+            "replies to one connection without a break",
             bytes(shard::OUTPUT_PER_TURN_BYTES),
             "The current command finishes, and the shard then serves its other clients.",
         )
         .row(
-            "command time of all heavy clients in one tick: with light clients; without",
+            "command time of all [heavy clients](shards.md#heavy-clients-and-slow-commands) in one tick: if the shard \
+             also has light clients; if it has none",
             format!("{} µs; {} µs", shard::SLICE_NS / 1000, shard::LONG_SLICE_NS / 1000),
             "The current command finishes, and the shard then serves its other clients. On a saturated shard, heavy \
              clients get a fifth to a half of the time.",
@@ -233,14 +248,15 @@ fn commands_and_scripts() -> Table {
             "The script locks its keys, and the shard serves other clients before it resumes.",
         )
         .row(
-            "elements and bytes that one script saves for a rollback",
+            "old parts of values that one script saves for a rollback",
             bytes(MAX_UNDO_BYTES),
-            "Its further writes copy the nodes that they touch.",
+            "The script keeps copy-on-write versions of whole values instead.",
         )
         .row(
             "keys of one script; its fetches from other shards; messages and events that it holds back",
             format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_DEFERRED_BYTES)),
-            "The script locks the whole node. If it has that lock, it sends the messages and events, and fetches anew.",
+            "The script locks the whole node. If it already has that lock, it sends the messages and events, returns \
+             the fetched keys to their shards, and continues.",
         )
         .row(
             "undeclared keys that a script locks after a conflict; their names; conflicts of one call",
@@ -278,10 +294,11 @@ fn replication_and_persistence() -> Table {
                 "{MAX_NAMES_BESIDE_SAVE} keys, and {} per shard within the headroom",
                 bytes(shard::MAX_COPIED_BYTES)
             ),
-            "It takes its turn like a full synchronisation.",
+            "A larger repair [interrupts the save or waits for it](persistence.md#snapshots), like a full \
+             synchronisation.",
         )
         .row(
-            "a repair in the append-only file",
+            "data that a repair adds to the append-only file",
             format!(
                 "{} or half of the headroom, and {} per step",
                 bytes(MAX_PATCH_BYTES),
@@ -321,7 +338,7 @@ fn replication_and_persistence() -> Table {
             "Clients that write [wait](waiting-writers.md).",
         )
         .row(
-            "full synchronisations that overtake one background save or rewrite",
+            "full synchronisations that interrupt one background save or rewrite",
             MAX_SYNCS_BEFORE_SAVE,
             "Further replicas wait for the save, unless a group needs them for its majority.",
         )
@@ -336,14 +353,15 @@ fn replication_and_persistence() -> Table {
             format!("{}; {}", apply::IN_FLIGHT_UNITS, queue_bytes(apply::IN_FLIGHT_BYTES)),
             format!(
                 "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a \
-                 command. Reads wait for them, so a command of unbounded cost counts {} times, and one like \
-                 `ZUNIONSTORE` {} times.",
+                 command. Reads wait for these commands, so slow ones weigh more: a command whose arguments do not \
+                 bound its cost counts {} times, and one like `ZUNIONSTORE` {} times.",
                 apply::UNBOUNDED_STEPS,
                 apply::NEW_VALUE_STEPS
             ),
         )
         .row(
-            "waves of those commands that shards have been given; commands in one",
+            "*waves* (batches of the primary's commands, which a replica's shards apply in parallel) that are not \
+             applied yet; commands in one wave",
             format!("{}; {}", apply::MAX_UNAPPLIED_WAVES, apply::MAX_WAVE_STEPS),
             "Further commands wait and form larger waves. A full wave is followed by another, but no block is divided.",
         )
@@ -360,7 +378,7 @@ fn replication_and_persistence() -> Table {
         .row(
             "batches of the primary's `PUBLISH` messages and `MONITOR` lines that a shard has not taken",
             shard::OUTBOX_BATCHES,
-            "The next wave for their sender waits.",
+            "The shard that sends them gets no further wave until there is room.",
         )
         .row(
             "snapshot data that a replica has not written to its temporary file",
@@ -379,7 +397,7 @@ fn replication_and_persistence() -> Table {
             "The synchronisation fails. A primary sends one per shard at most.",
         )
         .row(
-            "load at start-up for which commands wait",
+            "at start-up, commands wait for a short load: size of its files; time that they wait",
             format!("{}; {} s", bytes(shard::SHORT_LOAD_BYTES), shard::SHORT_LOAD_TIMEOUT.as_secs()),
             "Commands get `LOADING` until the load ends.",
         )
@@ -402,14 +420,15 @@ fn replication_and_persistence() -> Table {
             "those writes in memory and on disk",
             directive("replica-full-sync-buffer-limit"),
             format!(
-                "The primary keeps the further writes. If it still sends {}, the synchronisation fails.",
+                "The primary keeps the further writes. If it ignores the request to pause and sends another {}, the \
+                 synchronisation fails.",
                 bytes(inbound::MAX_BYTES_AFTER_PAUSE as usize)
             ),
         )
         .row(
             "time in which none of those writes can be applied while a change of role waits",
             format!("{} s", inbound::driver::MAX_STALL_MS / 1000),
-            "The rest is discarded.",
+            "The replica discards the remaining writes and changes its role.",
         )
         .row(
             "keys with an expiry that clients wrote to a writable replica, per shard",
@@ -440,7 +459,7 @@ fn ssd_tier() -> Table {
             "Keys are evicted in the background.",
         )
         .row(
-            "live values in a part of the file that is reclaimed",
+            "live values in a part of the file whose free space can be reclaimed",
             format!("{} %", tier::MAX_DRAINED_PERCENT),
             "If all parts are fuller, the file is full.",
         )
@@ -465,15 +484,15 @@ fn ssd_tier() -> Table {
             "Further reads wait in their order.",
         )
         .row(
-            "a fetch on the shard's own ring; the reads there",
+            "size of a disk read that a shard submits to its own io_uring ring; such reads at once",
             format!("{} KiB; {}", tier::MAX_SHORT_FETCH_BYTES >> 10, runtime::MAX_RING_READS),
             "The tier's threads read instead.",
         )
         .row("retries of an interrupted or short read or write", tier::MAX_IO_RETRIES, "It counts as failed.")
         .row(
-            "unapplied commands of a primary or a file that may store more than they carry",
+            "unapplied commands, from a primary or a file, that can create large values, such as `SETBIT`",
             apply::MAX_GROWING_COMMANDS,
-            "The stream waits.",
+            "Replication or loading pauses until the shards catch up.",
         )
 }
 
@@ -487,8 +506,9 @@ fn groups() -> Table {
         .row(
             "folders with a member's damaged files, and with lost writes",
             format!("{} each", group::MAX_KEPT_COPIES),
-            "The oldest `damaged.N` is removed if the member has copied a primary since the newest; otherwise it \
-             does not start. With `lost-writes.N`, it does not follow the primary until you move one away.",
+            "The member removes the oldest `damaged.N` if it has copied a primary since it created the newest. \
+             Otherwise it does not start. A member that needs a further `lost-writes.N` does not follow the primary \
+             until you move one of them away.",
         )
         .row(
             "time that the primary is without a majority",
@@ -518,7 +538,8 @@ fn groups() -> Table {
         .row(
             "time that a shard or the disk makes no progress; a script's own running time, without its waits",
             directive("group-stall-timeout"),
-            "A primary [gives up its role](group-operations.md#a-primary-that-cannot-serve). A replica gets no hand-over.",
+            "A primary [gives up its role](group-operations.md#a-primary-that-cannot-serve). A stalled replica is not \
+             chosen for a hand-over.",
         )
         .row(
             "time until a member finds that its disk or its login has stopped working",
@@ -538,19 +559,24 @@ fn groups() -> Table {
         .row(
             "time that a stalled replica delays a member's full synchronisation",
             format!("{} s", group::MAX_SYNC_BLOCK_MS / 1000),
-            "It is disconnected.",
+            "The stalled replica is disconnected.",
         )
         .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
         .row(
             "time that a link waits for the name service, also outside a group",
             format!("{} ms", group::LOOKUP_PATIENCE.as_millis()),
-            "It uses the name's last answer, if there is one.",
+            "The link uses the address to which the name last resolved, if there is one.",
         )
-        .row("host names with a last answer", group::MAX_KNOWN_NAMES, "The oldest without a connection is forgotten.")
+        .row(
+            "host names whose last address is remembered",
+            group::MAX_KNOWN_NAMES,
+            "The oldest without a connection is forgotten.",
+        )
         .row(
             "connections beyond `maxclients`, for the members' links and TLS handshakes",
             format!("{}, for {} s each", shard::RESERVED_CONNECTIONS, shard::RESERVE_TIMEOUT_MS / 1000),
-            "The oldest is refused. A client is refused at its first command.",
+            "The oldest connection is refused, silent ones first. An ordinary client on such a connection is refused \
+             at its first command.",
         )
         .row("replicated users", bytes(group::MAX_DOCUMENT_BYTES), "The change fails and has no effect.")
         .row(
@@ -601,7 +627,8 @@ fn groups() -> Table {
             "Clients are sent to the next Sentinel.",
         )
         .row(
-            "primary port: time that a new connection waits for a primary; if it has hung up",
+            "primary port: time that a new connection waits for a primary; that time if the client has closed its \
+             sending side",
             format!(
                 "`group-timeout` plus {} s; {} s",
                 ports::PRIMARY_WAIT_MARGIN.as_secs(),
@@ -634,14 +661,14 @@ fn group_cluster() -> Table {
             "They get `CLUSTERDOWN` or `TRYAGAIN`, and have not run.",
         )
         .row(
-            "time that slots are closed before the source decides",
+            "time that a transfer pauses commands on its slots before the source gives the slots away",
             directive("cluster-manual-failover-timeout"),
             "The transfer is aborted, and the source serves again.",
         )
         .row(
-            "a connection without its shard channel, and without another use",
+            "time that an otherwise unused connection stays open after its `SSUBSCRIBE` channel was lost or refused",
             format!("{} ms", shard::STRANDED_SUBSCRIBER_MS),
-            "It is closed at the next check of idle clients.",
+            "It is closed at the next check of idle clients, so that the client subscribes again.",
         )
         .row(
             "silence of a group's primary",
@@ -649,7 +676,7 @@ fn group_cluster() -> Table {
             "The group is shown as down, and a transfer that is still copying is aborted.",
         )
         .row(
-            "time that a change waits for new addresses in `group.routes`",
+            "time that a request or transfer waits until new addresses are saved in `group.routes`",
             format!("{} s", cluster::SAVE_WAIT_MS / 1000),
             "It continues, and the log warns.",
         )
@@ -705,7 +732,7 @@ fn sentinel() -> Table {
     Table::new().row(
         "announced addresses that are dialled without `sentinel peers`",
         format!("{MAX_CANDIDATES} per group in {} s", CANDIDATE_LIFETIME_MS / 1000),
-        "A further Sentinel is found by a later hello.",
+        "A further address is ignored until its Sentinel announces it again.",
     )
 }
 
@@ -728,7 +755,7 @@ fn users_and_logs() -> Table {
             "Keys count under a shorter prefix.",
         )
         .row(
-            "its largest keys; their names",
+            "largest keys in `MEMORY PREFIXES`; length of their names",
             format!("{}; {}", usage::MAX_LARGE_KEYS, bytes(usage::MAX_LARGE_KEY_BYTES)),
             "The rest is left out.",
         )
