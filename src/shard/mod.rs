@@ -198,7 +198,8 @@ impl Service for Shard {
             }
             Event::Connected { socket, .. } => self.on_handshake_done(io, socket),
             Event::Readable { token: in_process::SIGNAL_TOKEN } => {
-                let (users, counters) = (&self.access.users, &mut self.metrics.stats.counters);
+                let users = &self.access.users;
+                let counters = &mut self.metrics.stats.counters;
                 for arrival in in_process::accept(&self.env, users, counters, io) {
                     self.on_arrival(io, arrival);
                 }

@@ -79,7 +79,8 @@ pub(crate) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends:
 /// Returns the active shard with the fewest clients, preferring this one in a tie.
 fn shard_with_fewest_clients(env: &Env) -> usize {
     let count = |shard: usize| env.shared.of(shard).clients.load(Ordering::Relaxed);
-    let (active, avoided) = (env.shared.active_shards(), env.shared.shards.avoided.load(Ordering::Relaxed));
+    let active = env.shared.active_shards();
+    let avoided = env.shared.shards.avoided.load(Ordering::Relaxed);
     (0..active)
         .min_by_key(|shard| (env.is_slow(*shard), *shard == avoided, count(*shard), *shard != env.id))
         .unwrap_or(env.id)

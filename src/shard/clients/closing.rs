@@ -66,8 +66,11 @@ impl Shard {
         self.trim_reserve(io);
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now.steady_ms;
-        let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut unfinished, mut stalled) = (Vec::new(), Vec::new());
+        let mut idle = Vec::new();
+        let mut silent = Vec::new();
+        let mut to_check = Vec::new();
+        let mut unfinished = Vec::new();
+        let mut stalled = Vec::new();
         for connection in self.clients.sweep() {
             let client = &mut connection.client;
             if (client.credit.grant.is_some() || client.output.sending_bytes > 0) && is_stalled(io, client, now_ms) {

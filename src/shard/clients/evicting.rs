@@ -121,7 +121,8 @@ fn survey_clients(
     io: &mut ShardIo,
     excess: Excess,
 ) -> Survey {
-    let (mut survey, now_ms) = (Survey::default(), env.now.steady_ms);
+    let mut survey = Survey::default();
+    let now_ms = env.now.steady_ms;
     for connection in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
         let bytes = excess.bytes_of(registry, connection);
         let client = &mut connection.client;
@@ -223,7 +224,8 @@ impl Shard {
             return false;
         }
         self.client_memory.charge(&self.env, self.pubsub.registry(), connection);
-        let (client, limit) = (&connection.client, self.client_memory.limits.total);
+        let client = &connection.client;
+        let limit = self.client_memory.limits.total;
         let evicts = client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, false);
         if evicts {
             self.report_eviction(io, connection, Excess::Total { limit });

@@ -181,7 +181,8 @@ impl Shard {
         let Some(ports) = self.env.group_ports() else { return };
         ports.to_shard.take();
         let mut state = ports.state();
-        let (connections, denials) = (take(&mut state.connections), take(&mut state.denials));
+        let connections = take(&mut state.connections);
+        let denials = take(&mut state.denials);
         drop(state);
         for fd in connections {
             // The ports' listeners do not follow a change of `tcp-keepalive`.

@@ -104,7 +104,9 @@ impl Shard {
             return self.close(io, socket);
         }
         self.serve(io, socket, |shard, _, Connection { input, client }| {
-            (input.ended, client.output.is_broken, client.output.sending_bytes) = (true, true, 0);
+            input.ended = true;
+            client.output.is_broken = true;
+            client.output.sending_bytes = 0;
             client.session.reply_mode = ReplyMode::Off;
             shard.clients.mark_for_flush(client);
         });

@@ -60,7 +60,8 @@ impl Shard {
         }
         advance(io, &mut lingering);
         let Some((core, tasks)) = self.env.executor() else { return };
-        let (deadline, mut interval) = (Instant::now() + LINGER_TIMEOUT, Duration::from_millis(1));
+        let deadline = Instant::now() + LINGER_TIMEOUT;
+        let mut interval = Duration::from_millis(1);
         tasks.spawn(async move {
             while !lingering.is_empty() && Instant::now() < deadline {
                 core.tasks.sleep(interval).await;

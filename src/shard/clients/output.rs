@@ -251,7 +251,8 @@ pub(in crate::shard) fn on_sent_part(
 ) {
     let Some(connection) = clients.get_mut(socket) else { return };
     let client = &mut connection.client;
-    (client.output.sending_bytes, client.output.written_bytes) = (held, 0);
+    client.output.sending_bytes = held;
+    client.output.written_bytes = 0;
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
     client.output.sent_ms = now_ms;
@@ -267,7 +268,8 @@ pub(in crate::shard) fn on_sent_part(
 pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: SocketId, buffer: Out, bytes: usize) {
     let Some(connection) = clients.get_mut(socket) else { return };
     let client = &mut connection.client;
-    (client.output.sending_bytes, client.output.written_bytes) = (0, 0);
+    client.output.sending_bytes = 0;
+    client.output.written_bytes = 0;
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
     let needs_flush = client.output.has_more_to_send() || client.paused_by.any() || client.output.charged_bytes > 0;

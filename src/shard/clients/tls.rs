@@ -41,7 +41,9 @@ impl Shard {
     /// Starts receiving the client's commands after its TLS handshake.
     pub(in crate::shard) fn on_handshake_done(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| {
-            let (client, config, users) = (&mut connection.client, &shard.env.config, &shard.access.users);
+            let client = &mut connection.client;
+            let config = &shard.env.config;
+            let users = &shard.access.users;
             client.routing = client.routing.with(Routing::TLS, true);
             // If a password was set during the handshake, protected mode is off, so the client must be asked for that
             // password. Start a fresh session.

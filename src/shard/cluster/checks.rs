@@ -104,7 +104,8 @@ impl Shard {
             if slot.is_some() && command.name == "sunsubscribe" && self.cluster.topology().group.is_some() {
                 return None;
             }
-            let (traits, view) = (request.traits(&self.dispatch, &mut self.scripts, client), &self.cluster.view);
+            let traits = request.traits(&self.dispatch, &mut self.scripts, client);
+            let view = &self.cluster.view;
             if view.holds(slot, traits.flags().has(Flags::WRITE)) && !client.session.modes.in_block {
                 return Some(self.cluster.hold(client));
             }
@@ -361,7 +362,8 @@ fn find_present_keys<'a>(
     slot: u16,
     uses: impl Iterator<Item = Invocation<'a>>,
 ) -> Presence {
-    let (mut presence, mut first) = (Presence::default(), None);
+    let mut presence = Presence::default();
+    let mut first = None;
     let space = data.keyspace_with(slot);
     for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(env.commands.get(*id))) {
         for_each_claim(env.commands.get(id), &args, database, |db, key, _| {
@@ -412,7 +414,9 @@ impl tasks::TaskCall {
     pub(crate) fn slot_check(&self, id: CommandId) -> impl FnOnce(&mut Shard) -> Outcome + Send + use<> {
         let is_checked = self.here(|shard, _| shard.gates.cluster) && !self.applied;
         let args = is_checked.then(|| self.args().to_owned());
-        let (in_block, database, routing) = (self.locked, self.database, self.routing);
+        let in_block = self.locked;
+        let database = self.database;
+        let routing = self.routing;
         move |shard| match args {
             None => Ok(()),
             Some(args) if in_block => shard.cluster.check_in_block(&shard.env, id, &args.args(), routing),

@@ -92,7 +92,8 @@ pub(crate) async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Ou
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
-    let (args, proto) = (Box::new(call.args().to_owned()), call.proto);
+    let args = Box::new(call.args().to_owned());
+    let proto = call.proto;
     let asked =
         ask_control(&call.core, |answer| ControlRequest::Migration(Report::Command { name, args, proto, answer }));
     asked.await.ok_or(SHUTTING_DOWN)?
@@ -229,10 +230,12 @@ impl Shard {
 
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
         self.close_log(io);
-        let (keyspace, number) = (self.data.keyspace(), self.env.shared.sequencer.next());
+        let keyspace = self.data.keyspace();
+        let number = self.env.shared.sequencer.next();
         // A target may have disabled RESTORE, which carries access data. Only groups are configured like this node.
         let sends_access = self.env.config.group.is_some() && self.env.commands.find(b"restore").is_some();
-        let (policy, now_ms) = (sends_access.then(|| self.data.policy()), self.env.now.steady_ms);
+        let policy = sends_access.then(|| self.data.policy());
+        let now_ms = self.env.now.steady_ms;
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, policy, now_ms, wanted, number)))
     }
 
@@ -284,8 +287,8 @@ impl Shard {
             if reply.buf.starts_with(b"-OOM") {
                 return Err(OUT_OF_MEMORY.to_owned());
             } else if response.result != CallResult::Ok {
-                let (name, error) =
-                    (self.env.commands.full_name(request.command), clipped(reply.buf.trim_ascii()).escape_ascii());
+                let name = self.env.commands.full_name(request.command);
+                let error = clipped(reply.buf.trim_ascii()).escape_ascii();
                 return Err(format!("Failed to process command during slot migration: '{name}': {error}"));
             }
         }

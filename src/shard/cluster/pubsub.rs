@@ -131,8 +131,8 @@ impl ClusterPart {
     }
 
     fn pass_gate(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
-        let (was_full, Outgoing { messages, bytes, withheld, withheld_bytes }) =
-            (self.outgoing.is_full(), &mut self.outgoing);
+        let was_full = self.outgoing.is_full();
+        let Outgoing { messages, bytes, withheld, withheld_bytes } = &mut self.outgoing;
         if !messages.is_empty() {
             let bytes = std::mem::take(bytes) + messages.len() * size_of::<Publication>();
             withheld.push_back((env.release_for(Hold::PUSH), std::mem::take(messages), bytes));

@@ -203,7 +203,9 @@ pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error
     let mut slots = wanted.union(&mixed);
     let outcome = loop {
         let Some(first) = slots.iter().next() else { break call.ok() };
-        let (mut left, wanted, mixed) = (slots.clone(), wanted.clone(), mixed.clone());
+        let mut left = slots.clone();
+        let wanted = wanted.clone();
+        let mixed = mixed.clone();
         let step = move |shard: &mut Shard, io: &mut ShardIo| {
             let own = left.intersection(shard.data.keyspace().slots());
             let mut keys = Vec::new();

@@ -43,7 +43,8 @@ impl Shard {
     /// Runs the key-change hooks for a command whose reply has the number `sequence` in its client's reply queue.
     #[cold]
     pub(in crate::shard) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
-        let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
+        let changes = self.data.keyspace.changes.take();
+        let place = Place::After(sequence);
         self.run_hooks(io, &changes, |shard, key, cause| {
             shard.invalidator().invalidate(key, Some(author), place, cause)
         });

@@ -133,8 +133,11 @@ impl ActiveSnapshot {
     fn finish_walk(&mut self, env: &Env, io: &mut ShardIo) -> bool {
         let Some(walks) = &mut self.walks else { return true };
         if walks.finish_own(env.shards()) {
-            let wake =
-                |shard: &mut Shard, _: &mut ShardIo| shard.data.snapshots.sending.iter_mut().for_each(Self::wake);
+            let wake = |shard: &mut Shard, _: &mut ShardIo| {
+                if let Some(sending) = &mut shard.data.snapshots.sending {
+                    sending.wake();
+                }
+            };
             (0..env.shards()).filter(|to| *to != env.id).for_each(|to| io.post(to, Message::Question(Box::new(wake))));
         }
         walks.are_all_done(env.shards())
@@ -214,7 +217,9 @@ impl Snapshots {
     /// Resumes the walk after such keys have arrived.
     pub(super) fn on_keys_received(&mut self) {
         if let Some(sending) = &mut self.sending {
-            sending.walks.iter_mut().for_each(Walks::on_keys_received);
+            if let Some(walks) = &mut sending.walks {
+                walks.on_keys_received();
+            }
             if sending.unacknowledged == 0 {
                 sending.granted_ms = clock::steady_ms();
             }

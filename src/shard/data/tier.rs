@@ -168,7 +168,8 @@ impl TierDriver {
 
     /// Runs a step of this shard's pass, and begins the node's next round when all shards have finished theirs.
     fn reclaim(&mut self, env: &Env, keyspace: &mut Keyspace, io: &mut ShardIo) {
-        let (tier, now_ms) = (self.tier, env.now.steady_ms);
+        let tier = self.tier;
+        let now_ms = env.now.steady_ms;
         let is_failing = tier.queue.is_failing(now_ms);
         if let Some(round) = keyspace.tiering.mover.finished_round() {
             let round_of = |shard: usize| &env.shared.of(shard).reclaimed_round;
@@ -220,8 +221,8 @@ impl Data {
     }
 
     pub(super) fn configure_tier(&mut self, config: &Config) {
-        let (tiering, takes_collections) =
-            (&mut self.keyspace.tiering, config.tier_collections && tier::get().is_some());
+        let tiering = &mut self.keyspace.tiering;
+        let takes_collections = config.tier_collections && tier::get().is_some();
         tiering.has_taken_collections |= takes_collections;
         if std::mem::replace(&mut tiering.takes_collections, takes_collections) != takes_collections {
             tiering.spiller.expect_candidates();
@@ -241,10 +242,13 @@ impl Data {
     ) -> Option<(Stub, Render)> {
         let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Deferred.into())?;
         rare_path!("a read of a cold value is deferred");
-        let (args, Call { handler, proto, .. }) = (args.to_owned(), *call);
+        let args = args.to_owned();
+        let Call { handler, proto, .. } = *call;
         let Data { max_bulk_bytes, encodings, compression, dialect, .. } = *self;
         let render = move |stub: &Stub, bytes: &[u8], reply: &mut Vec<u8>| {
-            let (args, policy, mut out) = (args.args(), Policy::default(), Out::default());
+            let args = args.args();
+            let policy = Policy::default();
+            let mut out = Out::default();
             let slot = slot_of(args.get(1));
             let mut space = Keyspace::new(slot..slot + 1, 1, 0);
             let mut keys = space.view_at(0, now, &policy);
@@ -272,7 +276,8 @@ impl Data {
     #[inline]
     pub(in crate::shard) fn tier_makes_room(&mut self, env: &Env) -> bool {
         let Some(driver) = &mut self.tier else { return false };
-        let (tier, tiering) = (driver.tier, &self.keyspace.tiering);
+        let tier = driver.tier;
+        let tiering = &self.keyspace.tiering;
         let is_spiller = tiering.spiller.has_candidates() && tier.can_spill(env.now.steady_ms);
         if is_spiller != std::mem::replace(&mut driver.is_spiller, is_spiller) {
             tier.count_spiller(is_spiller);
@@ -288,7 +293,8 @@ impl Data {
         io: &mut ShardIo,
         client: &mut Client,
     ) -> Option<Out> {
-        let (driver, cold) = (self.tier.as_mut()?, client.output.cold.as_mut()?);
+        let driver = self.tier.as_mut()?;
+        let cold = client.output.cold.as_mut()?;
         let piece = if client.output.sending_bytes == 0 { cold.take_piece() } else { None };
         if cold.len() == 0 {
             client.output.cold = None;

@@ -104,7 +104,8 @@ pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, cl
         client.output.replies.shard_of_oldest_pending_reply().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
     };
     let before = std::mem::replace(&mut client.output.held_back, held);
-    let (here, socket) = (env.id, client.socket);
+    let here = env.id;
+    let socket = client.socket;
     for shard in (0..env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != held.is_on(*shard)) {
         let notice = if held.is_on(shard) { Notice::StopsReading(socket) } else { Notice::ReadsAgain(socket) };
         post_notice(io, shard, notice);

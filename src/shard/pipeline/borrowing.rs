@@ -167,7 +167,8 @@ impl Shard {
         let mut local_keys = Vec::with_capacity(RUN_COMMANDS);
         local_keys
             .extend(plan.keys().map(|key| key.hash).filter(|hash| self.data.keyspace().slots().contains(hash.slot)));
-        let (mut planned, mut keys) = (0, plan.key_count());
+        let mut planned = 0;
+        let mut keys = plan.key_count();
         for position in 1..RUN_COMMANDS {
             let Some(args) = upcoming.next_command() else { break };
             let Some(request) = self.dispatch.request_for_run(&self.env, &args, has_scripts) else { break };
@@ -203,8 +204,10 @@ impl Shard {
             return;
         }
         self.metrics.begin_command();
-        let (began, bytes_before) = (self.metrics.command_began(), client.buffered_output_bytes());
-        let (is_heavy, enough_bytes) = (client.is_heavy(), self.client_memory.turn_bytes());
+        let began = self.metrics.command_began();
+        let bytes_before = client.buffered_output_bytes();
+        let is_heavy = client.is_heavy();
+        let enough_bytes = self.client_memory.turn_bytes();
         let mut upcoming = Upcoming::new(&mut input.parser, &input.bytes, request_limits(&self.env.config, client));
         let mut consumed = 0;
         self.transactions.runs.current = Some(number);

@@ -196,7 +196,8 @@ impl Shard {
             && !self.awaits_heavy_runs()
             && let Some(&socket) = self.fairness.run_queue.front()
         {
-            let (began, runs_before) = (clock::ticks(), self.transactions.runs.count());
+            let began = clock::ticks();
+            let runs_before = self.transactions.runs.count();
             self.serve(io, socket, |shard, io, connection| {
                 connection.client.paused_by.remove(PauseReason::SLICE);
                 shard.receive(io, connection, &[]);

@@ -121,7 +121,8 @@ impl Shard {
     fn run_turn(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
         self.metrics.begin_command();
         let client = &mut connection.client;
-        let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
+        let began = self.metrics.command_began();
+        let is_heavy = client.is_heavy();
         if client.output.replies.is_empty() && client.output.ready.is_empty() {
             client.output.pipeline_began_ms = Some(self.env.now.steady_ms);
         }
@@ -232,7 +233,8 @@ impl Shard {
     ) -> (usize, usize) {
         let mut ahead = self.dispatch.lookahead.take().unwrap_or_default();
         ahead.read(&self.env, &self.dispatch, self.data.keyspace(), client, bytes, limits);
-        let (mut length, mut count) = (0, 0);
+        let mut length = 0;
+        let mut count = 0;
         while count < ahead.len()
             && !client.paused_by.any()
             && client.buffered_output_bytes() <= turn.enough_bytes

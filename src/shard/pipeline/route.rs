@@ -181,7 +181,9 @@ fn locate(
         Route::Many if uses_pattern_keys(env.commands.get(id).name, args) => KeyLocation::Elsewhere,
         route @ (Route::Many | Route::Blocking) => {
             let mut first = None;
-            let (mut several, mut first_slot, mut several_slots) = (false, None, false);
+            let mut several = false;
+            let mut first_slot = None;
+            let mut several_slots = false;
             let has_all = slots.owns_all_slots(env.id);
             let found = keys::for_each_key(env.commands.get(id), args, |index| {
                 if several || has_all && several_slots {

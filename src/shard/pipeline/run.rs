@@ -65,7 +65,8 @@ impl Shard {
     /// Runs a data command over this shard's keys.
     pub(in crate::shard) fn run_handler(&mut self, call: &Call, args: &Args<'_>, out: &mut Out) -> Response {
         let Call { id, proto, applied, .. } = *call;
-        let (start, bytes_before) = (out.end(), out.len());
+        let start = out.end();
+        let bytes_before = out.len();
         // The replies of a MULTI block count as one reply for the output limit.
         let max_bytes =
             if self.data.log().is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
@@ -73,7 +74,8 @@ impl Shard {
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let (mut changed, may_be_slow) = (false, !self.dispatch.cost(id).is_bounded());
+        let mut changed = false;
+        let may_be_slow = !self.dispatch.cost(id).is_bounded();
         if may_be_slow {
             self.env.set_busy_since(self.metrics.command_began());
         }

@@ -65,7 +65,8 @@ impl ClientMoves {
         busy: &[f64],
     ) {
         if self.slots.as_ref() != Some(&env.slots) {
-            (self.slots, self.slots_since_ms) = (Some(env.slots.clone()), env.now.steady_ms);
+            self.slots = Some(env.slots.clone());
+            self.slots_since_ms = env.now.steady_ms;
         }
         if env.id == 0 && busy.len() == 1 {
             return;
@@ -100,7 +101,9 @@ impl ClientMoves {
         own: Option<&ShardLoad>,
     ) -> Vec<Candidate<SocketId>> {
         let now_ms = env.now.steady_ms;
-        let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
+        let mut candidates = Vec::new();
+        let mut weighed = 0;
+        let mut total = 0.0;
         for connection in clients.next_for_load_estimate(CLIENTS_WEIGHED_PER_ROUND) {
             let client = &mut connection.client;
             if client.placement.weighed_ms < self.slots_since_ms {

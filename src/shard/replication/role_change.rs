@@ -33,7 +33,8 @@ pub(crate) async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAd
     let begun = ask_control(core, |answer| ControlRequest::BeginRoleChange { target: wanted, answer });
     let Some(Some(logs)) = begun.await else { return false };
     let Some(lock) = lock_all(core).await else { return false };
-    let (role, primary) = (target.clone(), target.clone());
+    let role = target.clone();
+    let primary = target.clone();
     let take = move |shard: &mut Shard, io: &mut ShardIo| shard.take_role(io, role.as_ref(), logs);
     let number = run_at_barrier(core, take).await;
     let done = ask_control(core, |answer| ControlRequest::TakeRole { target, number, answer });

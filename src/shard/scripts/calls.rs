@@ -259,7 +259,8 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> u64 {
         let mut client = self.scripts.client.take().unwrap_or_else(|| new_client(self.env.now.steady_ms));
-        (client.session.database, client.session.proto) = (footprint.database, call.proto);
+        client.session.database = footprint.database;
+        client.session.proto = call.proto;
         std::mem::swap(&mut client.output.ready, call.reply);
         self.execute_server(io, &mut client, id, server, &call.args);
         std::mem::swap(&mut client.output.ready, call.reply);
@@ -279,7 +280,8 @@ fn publish_later(
     kind: Kind,
     call: &mut ScriptCall<'_>,
 ) {
-    let (database, channel) = (footprint.database, call.args.get(1));
+    let database = footprint.database;
+    let channel = call.args.get(1);
     if !gates.cluster {
         footprint.enter_log(data, call.replicates);
         data.log_command(database, &call.args);
@@ -315,7 +317,8 @@ fn data_call(
 ) -> Call {
     let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
     let touches = touches || env.commands.get(id).name == "touch";
-    let (database, proto) = (footprint.database, call.proto);
+    let database = footprint.database;
+    let proto = call.proto;
     let visiting = footprint.locks().1.next().is_some() || !footprint.loans.is_empty();
     Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
 }
@@ -340,7 +343,8 @@ fn new_client(now_ms: u64) -> Box<Client> {
     let mut client =
         Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), now_ms);
     // The pseudo-client has no socket. Mark it as already queued so that it is never flushed.
-    (client.output.queued, client.session.modes.in_block) = (true, true);
+    client.output.queued = true;
+    client.session.modes.in_block = true;
     Box::new(client)
 }
 
@@ -351,7 +355,8 @@ fn replies_without_a_task(server: Server) -> bool {
 
 /// Runs a script's pending command that queries other shards, such as KEYS. The script holds the lock on all keys.
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
-    let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
+    let mut call = attempt.run.call();
+    let footprint = &mut attempt.footprint;
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };
     let task = Rc::new(tasks::TaskCall::of_script(
         core.clone(),

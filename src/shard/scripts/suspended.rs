@@ -205,7 +205,8 @@ impl Shard {
     }
 
     pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
-        (job.has_retried, job.awaits) = (true, None);
+        job.has_retried = true;
+        job.awaits = None;
         // During a client pause, skip the retry and request the whole-node lock, because only a transaction can wait
         // for the pause to end.
         let progress = if self.gates.paused {
@@ -218,7 +219,8 @@ impl Shard {
 
     fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
         self.metrics.begin_command();
-        (job.started, job.waited) = (self.metrics.command_began(), 0);
+        job.started = self.metrics.command_began();
+        job.waited = 0;
         let args = job.batch.args(&job.batch.requests[0]);
         // Look the function up again, because it may have been replaced or deleted while the script waited.
         if self.scripts.pending[job.status].kind == ScriptKind::Function {
@@ -340,7 +342,8 @@ impl Shard {
         let Job { invocation, mut batch, started, waited, status, .. } = job;
         self.scripts.pending.remove(status);
         let log = invocation.take_block_log(&mut self.data);
-        let (shard, request) = (invocation.client_shard, batch.requests[0]);
+        let shard = invocation.client_shard;
+        let request = batch.requests[0];
         let response = self.write_script_reply(io, shard, &request, started + waited, ending, &mut batch.replies);
         batch.responses.push(response);
         self.answer_batch(io, shard, batch);
@@ -362,7 +365,9 @@ impl Shard {
         let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
         let since = |ticks| Duration::from_nanos(self.metrics.nanoseconds_since(ticks));
-        let (kind, age, running) = (status.kind, since(job.started), since(job.started + job.waited));
+        let kind = status.kind;
+        let age = since(job.started);
+        let running = since(job.started + job.waited);
         status.running_since.get_or_insert_with(Instant::now);
         status.running_time = running;
         let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);

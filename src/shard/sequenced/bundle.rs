@@ -259,7 +259,9 @@ impl Bundle {
         draft: &Draft,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) -> usize {
-        let (first, mut bytes, data_before) = (self.cuts.len(), 0, memory::thread_data_bytes());
+        let first = self.cuts.len();
+        let mut bytes = 0;
+        let data_before = memory::thread_data_bytes();
         for ((origin, id, args), (keys, is_split)) in commands.zip(draft.commands()) {
             bytes += self.batch.push(origin, id, &args, None);
             self.add_keys(keys, is_split, unit.kind);
@@ -279,7 +281,9 @@ impl Bundle {
         hash: KeyHash,
         owner: usize,
     ) -> usize {
-        let (command, kind, data_before) = (self.cuts.len(), UnitKind::Pipeline, memory::thread_data_bytes());
+        let command = self.cuts.len();
+        let kind = UnitKind::Pipeline;
+        let data_before = memory::thread_data_bytes();
         let Origin { socket, sequence, .. } = origin;
         let is_continued = |last: &Unit| {
             (last.socket, last.kind) == (socket, kind)
@@ -287,7 +291,8 @@ impl Bundle {
         };
         match self.units.last_mut() {
             Some(last) if is_continued(last) => {
-                (last.commands.end, last.traits) = (command + 1, last.traits.and(traits))
+                last.commands.end = command + 1;
+                last.traits = last.traits.and(traits);
             }
             _ => self.units.push(Unit { socket, sequence, kind, traits, commands: command..command + 1 }),
         }
@@ -336,7 +341,8 @@ impl Bundle {
     /// Adds the keys of the next command to their owners' parts.
     #[inline(always)]
     fn add_keys(&mut self, keys: &[DraftKey], is_split: bool, kind: UnitKind) {
-        let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
+        let unit = self.units.len() as u32;
+        let command = self.cuts.len() as u32;
         for key in keys {
             let part = self.part_for(key.owner.into());
             let begins_step = is_split && part.hashes.len().is_multiple_of(threshold!(FRAGMENT_KEYS));
@@ -385,8 +391,15 @@ impl Bundle {
         self.units.clear();
         self.cuts.clear();
         self.owners.clear();
-        (self.keys, self.read_keys, self.traits, self.writes, self.needs_slow_shard) = Default::default();
-        (self.transaction, self.is_remainder, self.placement, self.finished) = Default::default();
+        self.keys = 0;
+        self.read_keys = 0;
+        self.traits = CombinedFlags::default();
+        self.writes = false;
+        self.needs_slow_shard = false;
+        self.transaction = None;
+        self.is_remainder = false;
+        self.placement = Placement::default();
+        self.finished = AtomicUsize::new(0);
         Some(self)
     }
 }

@@ -43,7 +43,9 @@ impl Budget {
     #[inline]
     pub(super) fn is_spent_by(&mut self, client: SocketId, bytes: usize, max_bytes: usize) -> bool {
         if self.client != Some(client) {
-            (self.client, self.nanoseconds_before, self.bytes_before) = (Some(client), self.nanoseconds, bytes);
+            self.client = Some(client);
+            self.nanoseconds_before = self.nanoseconds;
+            self.bytes_before = bytes;
         }
         bytes > max_bytes && bytes - self.bytes_before > threshold!(UNDEFERRED_REPLY_BYTES)
             || self.nanoseconds > LONG_SLICE_NS && self.nanoseconds - self.nanoseconds_before > SLICE_NS
@@ -173,7 +175,8 @@ impl Shard {
         self.clients.ensure_output_buffer(client);
         self.env.set_busy_since(self.metrics.command_began());
         let is_wanted = client.output.replies.answer_with(read.sequence, &mut client.output.ready, |out| {
-            let (start, bytes_before) = (out.end(), out.len());
+            let start = out.end();
+            let bytes_before = out.len();
             let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
             let outcome = out.write_reply(call.proto, max_bytes, |out| {
                 let args = bundle.batch().args(request);

@@ -73,7 +73,9 @@ impl Draft {
     fn clear(&mut self) {
         self.keys.clear();
         self.commands.clear();
-        (self.traits, self.has_costly_command, self.items) = Default::default();
+        self.traits = CombinedFlags::default();
+        self.has_costly_command = false;
+        self.items = 0;
     }
 
     fn add(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {

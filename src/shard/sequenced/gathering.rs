@@ -56,7 +56,8 @@ impl Shard {
         hash: KeyHash,
     ) -> bool {
         let traits = CombinedFlags::of_flags(self.env.commands.get(call.id).flags);
-        let (owner, writes) = (self.env.slots.shard_of(hash.slot), traits.may_propagate());
+        let owner = self.env.slots.shard_of(hash.slot);
+        let writes = traits.may_propagate();
         let summary = &self.sequenced.summaries[owner];
         if !summary.is_free(hash.hash, mode_of(traits))
             || writes && summary.refuses(Refusal::AllWrites)
@@ -144,8 +145,8 @@ impl Shard {
     /// must be able to wait for eviction.
     #[inline]
     fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
-        let (growth, copies_old_value) =
-            (self.env.commands.get(id).growth, writes && self.data.snapshots().is_running());
+        let growth = self.env.commands.get(id).growth;
+        let copies_old_value = writes && self.data.snapshots().is_running();
         let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
         let weight = match self.dispatch.cost(id) {
             _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
@@ -187,7 +188,8 @@ impl Shard {
     #[inline]
     fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
         let draft = &self.sequenced.draft;
-        let (counts, traits) = ([draft.commands().len(), draft.keys().len()], draft.traits());
+        let counts = [draft.commands().len(), draft.keys().len()];
+        let traits = draft.traits();
         self.after_gathering(io, client, counts, traits);
     }
 
@@ -258,7 +260,8 @@ impl Sequenced {
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
         let open = self.open_bundle(client.socket, self.draft.needs_slow_shard(env));
-        let (draft, bundle) = (&self.draft, &mut self.ready[open]);
+        let draft = &self.draft;
+        let bundle = &mut self.ready[open];
         let replies = &mut client.output.replies;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };

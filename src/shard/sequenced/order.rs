@@ -218,7 +218,8 @@ impl Incoming {
     /// Returns the next bundle whose place is below `limit`, with its prelude. Call [`Incoming::end`] after running it.
     pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Offer, LogBatch)> {
         let (_, next) = self.in_order().find(|(place, _)| *place < limit)?;
-        let (offer, prelude) = (next.offer.clone(), std::mem::take(&mut next.prelude));
+        let offer = next.offer.clone();
+        let prelude = std::mem::take(&mut next.prelude);
         self.is_running_unlocked = !offer.has_locks();
         Some((offer, prelude))
     }

@@ -156,7 +156,8 @@ impl Shard {
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
         // So that is done only while invalidations require it.
         let locked = if may_invalidate(&self.env, rest.traits) { rest.units.len() } else { 1 };
-        let (mut first, mut plan) = (self.sequenced.new_bundle(), Plan::new(&self.env.slots, socket));
+        let mut first = self.sequenced.new_bundle();
+        let mut plan = Plan::new(&self.env.slots, socket);
         for unit in &rest.units[..locked] {
             self.draft_unit(&rest, unit);
             first.copy_unit(&rest, unit, &self.sequenced.draft);
@@ -205,8 +206,10 @@ impl Sequenced {
         io: &mut ShardIo,
         mut bundle: Bundle,
     ) -> Result<(), Arc<Bundle>> {
-        (bundle.sender, bundle.now_ms) = (env.id, env.now.unix_ms);
-        let (bundle, shared) = (Arc::new(bundle), &env.shared);
+        bundle.sender = env.id;
+        bundle.now_ms = env.now.unix_ms;
+        let bundle = Arc::new(bundle);
+        let shared = &env.shared;
         Inbox::offer(
             bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles),
             Offer::Bundle(bundle.clone()),
@@ -253,7 +256,8 @@ impl Sequenced {
 
     fn are_keys_free(&self, bundle: &Bundle) -> bool {
         let is_free = |owner: &usize| {
-            let (part, summary) = (&bundle.parts[*owner], &self.summaries[*owner]);
+            let part = &bundle.parts[*owner];
+            let summary = &self.summaries[*owner];
             part.is_free(summary) && !part.is_write_refused(summary)
         };
         bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)

@@ -170,7 +170,8 @@ impl Joiner {
             Cut::Split { keys } => self.key..self.key + keys as usize,
         };
         self.key = keys.end;
-        let (request, mut sum) = (&bundle.batch().requests[command], FragmentResult::default());
+        let request = &bundle.batch().requests[command];
+        let mut sum = FragmentResult::default();
         let Some(split) = dispatch.split(request.command) else { unreachable!("the command was split") };
         let args = bundle.batch().args(request);
         split.begin_reply(&mut Writer::new(out, request.origin.proto), &args);
@@ -204,8 +205,10 @@ impl Shard {
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
         joiner.transit.cover([capacity_of(&joiner.readers)]);
-        let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
-        (joiner.key, joiner.has_light_clients) = (0, false);
+        let mut log = LogBatch::default();
+        let mut reply_bytes = 0;
+        joiner.key = 0;
+        joiner.has_light_clients = false;
         for &owner in &bundle.participants {
             let output = take(&mut *bundle.parts[owner].output());
             assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
@@ -276,12 +279,14 @@ impl Shard {
         joiner: &mut Joiner,
         log: &mut LogBatch,
     ) {
-        let (requests, mut nanoseconds) = (bundle.requests(unit), 0);
+        let requests = bundle.requests(unit);
+        let mut nanoseconds = 0;
         for (command, request) in unit.commands.clone().zip(requests) {
             let Cut::Whole { owner } = bundle.cuts[command] else { unreachable!("a split command is a unit") };
             let result = joiner.readers[usize::from(owner)].next_result(&mut joiner.log);
             joiner.move_writes(bundle, log);
-            let (reader, sequence) = (&mut joiner.readers[usize::from(owner)], request.origin.sequence);
+            let reader = &mut joiner.readers[usize::from(owner)];
+            let sequence = request.origin.sequence;
             let piece = reader.next_piece();
             if result.is_deferred
                 && let Some(copy) = reader.output.copies.pop_front()
@@ -295,7 +300,8 @@ impl Shard {
             let Some(client) = &mut client else { continue };
             let output = &mut client.output;
             let write = |out: &mut Out| {
-                let (start, before) = (out.end(), out.len());
+                let start = out.end();
+                let before = out.len();
                 reader.copy(piece, out);
                 response = result.response_in(out, before);
                 if !response.overflow.is_some() {
@@ -349,7 +355,8 @@ impl Shard {
         client.output.hold |= response.hold;
         client.traffic.usage.add(response.nanoseconds);
         if self.metrics.charge_and_should_observe(response.nanoseconds) {
-            let (args, bytes) = (bundle.batch().args(request), response.reply_bytes as usize);
+            let args = bundle.batch().args(request);
+            let bytes = response.reply_bytes as usize;
             self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
         }
         self.replication.applier.note_result(client, request.command, response.result);

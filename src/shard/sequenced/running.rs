@@ -79,8 +79,12 @@ impl Shard {
 
     fn run_fragments(&mut self, io: &mut ShardIo, bundle: &Bundle, part: &Part, output: &mut Output) {
         let max_reply_bytes = self.dispatch.max_reply_bytes;
-        let (mut prefetched, mut unit, mut first_piece, mut unit_limit) = (0, u32::MAX, 0, 0);
-        let (mut budget, turn_bytes) = (Budget::default(), self.client_memory.turn_bytes());
+        let mut prefetched = 0;
+        let mut unit = u32::MAX;
+        let mut first_piece = 0;
+        let mut unit_limit = 0;
+        let mut budget = Budget::default();
+        let turn_bytes = self.client_memory.turn_bytes();
         let mut arguments = &part.arguments[..];
         self.metrics.begin_command();
         for (fragment, keys) in part.fragments() {
@@ -93,7 +97,8 @@ impl Shard {
             let Some(call) = Call::of_request(&self.env.commands, request, false) else {
                 unreachable!("only data commands are sequenced");
             };
-            let (args, mut sequence) = (bundle.batch().args(request), request.origin.sequence);
+            let args = bundle.batch().args(request);
+            let mut sequence = request.origin.sequence;
             let result = if fragment.kind == UnitKind::Pipeline {
                 self.metrics.stats.counters.remote_commands_executed += u64::from(bundle.sender != self.env.id);
                 let call = Call { hash: Some(part.hashes[keys.start]), ..call };
@@ -115,8 +120,8 @@ impl Shard {
             } else {
                 if replace(&mut unit, fragment.unit) != fragment.unit {
                     // The output limit applies to each unit's reply, and not to the part's.
-                    (first_piece, unit_limit) =
-                        (output.ends.len(), max_reply_bytes.saturating_add(output.replies.len()));
+                    first_piece = output.ends.len();
+                    unit_limit = max_reply_bytes.saturating_add(output.replies.len());
                 }
                 sequence = bundle.units[unit as usize].sequence;
                 let indexes = match bundle.cuts[fragment.command as usize] {
@@ -130,7 +135,8 @@ impl Shard {
                 if result.overflow.is_some() && !(call.applied && indexes.is_none()) {
                     // The unit's client will be closed, so its reply leaves the room to other clients.
                     output.empty_pieces_from(first_piece);
-                    (first_piece, unit_limit) = (output.ends.len(), 0);
+                    first_piece = output.ends.len();
+                    unit_limit = 0;
                 }
                 result
             };
@@ -196,7 +202,8 @@ impl Shard {
     ) -> FragmentResult {
         let Output { replies, ends, .. } = output;
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let (mut count, mut changed) = (0, false);
+        let mut count = 0;
+        let mut changed = false;
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
             changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
                 for (hash, argument) in hashes.iter().zip(arguments) {

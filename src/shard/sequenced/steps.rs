@@ -45,9 +45,11 @@ impl Shard {
         let mut reply = take(&mut self.sequenced.discarded_reply);
         self.metrics.begin_command();
         for group in all_steps.chunks(PREFETCH_BATCH) {
-            let (hashes, mut at) = (self.data.prefetch_steps(stretch, group), 0);
+            let hashes = self.data.prefetch_steps(stretch, group);
+            let mut at = 0;
             for steps in group.chunk_by(|one, next| one.first_arg == next.first_arg) {
-                let (step, args) = (&steps[0], stretch.args(&steps[0]));
+                let step = &steps[0];
+                let args = stretch.args(&steps[0]);
                 match step.kind {
                     StepKind::Command | StepKind::InBlock => {
                         if self.apply_command(step, &args, hashes[at], share, &mut reply) != CallResult::Ok {
@@ -95,7 +97,8 @@ impl Shard {
         let mut lines = Out::default();
         for step in steps {
             if step.is_first() && monitor::is_shown(self.env.commands.get(step.command).flags) {
-                let (database, args) = (step.database.into(), stretch.args(step));
+                let database = step.database.into();
+                let args = stretch.args(step);
                 lines.append(&monitor_line(&self.env, database, MONITOR_SOURCE, step.command, &args));
             }
         }
@@ -200,7 +203,8 @@ impl Data {
     #[inline]
     fn prefetch_steps(&self, stretch: &Stretch, steps: &[Step]) -> [KeyHash; PREFETCH_BATCH] {
         let keyspace = self.keyspace();
-        let ([mut hashes, mut wanted], mut count) = ([[KeyHash::default(); PREFETCH_BATCH]; 2], 0);
+        let [mut hashes, mut wanted] = [[KeyHash::default(); PREFETCH_BATCH]; 2];
+        let mut count = 0;
         for (step, hash) in steps.iter().zip(&mut hashes).filter(|(step, _)| step.key > 0) {
             let key = stretch.args(step).get(step.key as usize);
             *hash = keyspace.hash(key, if step.slot == Step::NO_SLOT { slot_of(key) } else { step.slot });

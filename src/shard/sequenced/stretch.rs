@@ -75,7 +75,9 @@ impl Stretch {
             end += steps.len();
             (shard, end - steps.len()..end)
         });
-        let (spans, steps, shares) = (spans.to_vec(), by_shard.concat(), shares.collect());
+        let spans = spans.to_vec();
+        let steps = by_shard.concat();
+        let shares = shares.collect();
         let transit = Transit::default();
         Stretch { text, spans, large_args, steps, shares, tail: Vec::new(), has_split_units: false, blocks: 0, transit }
             .counted()

@@ -230,7 +230,8 @@ async fn check_out(core: &Rc<Core<Shard>>, plan: Plan) -> Option<usize> {
 impl KeyFinder {
     fn add_keys(&self, stretch: &Stretch, owner: ExecutorId, keys: &mut Vec<(KeyHash, Mode)>) {
         for step in stretch.steps_of(owner) {
-            let (command, args) = (self.commands.get(step.command), stretch.args(step));
+            let command = self.commands.get(step.command);
+            let args = stretch.args(step);
             match step.kind {
                 StepKind::Command | StepKind::InBlock if step.key == 0 => {
                     for_each_lock(command, &args, &self.hasher, |key, mode| {

@@ -95,7 +95,8 @@ type Plan = fn(&Users, Compiler<'_>, &Args<'_>) -> Result<Change, Error>;
 /// Applies the change that `plan` derives from the current users, under the configuration lock. Returns the number of
 /// users removed.
 async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
-    let (args, asking) = (call.args.clone(), call.client_id);
+    let args = call.args.clone();
+    let asking = call.client_id;
     let made = with_config_lock(&call.core, move |core| async move {
         let change = core.with(|shard, _| {
             let compiler = Compiler { commands: &shard.env.commands, config: &shard.env.config };
@@ -199,7 +200,8 @@ async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (args, proto) = (call.args(), call.proto);
+    let args = call.args();
+    let proto = call.proto;
     let count = match args.len() {
         2 => Some(DEFAULT_LOG_ENTRIES),
         3 if args.is(2, "reset") => None,
@@ -212,7 +214,8 @@ async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
         let recent = on_all(&core, |shard, _| std::mem::take(&mut shard.access.recent)).await;
         let mut out = Out::default();
         core.with(|shard, _| {
-            let (log, mut out) = (&mut shard.access.log, Writer::new(&mut out, proto));
+            let log = &mut shard.access.log;
+            let mut out = Writer::new(&mut out, proto);
             log.merge_from(recent);
             if let Some(count) = count {
                 log.write(&mut out, count as usize);

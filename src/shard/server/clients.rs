@@ -205,7 +205,8 @@ async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = with_filter_context(&call, |existing| KillRequest::parse(&call.args(), existing))?;
-    let (wanted, asking) = (request.clone(), call.client_id);
+    let wanted = request.clone();
+    let asking = call.client_id;
     let links = links(&call).await?;
     let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;
     call.here(|shard, _| kill_on_sentinel_port(&shard.env, &request, &call));

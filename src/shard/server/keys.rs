@@ -72,7 +72,8 @@ impl Shard {
         if !(self.env.slots.owns_all_slots(self.env.id) && self.may_read_keyspace(client)) {
             return self.start_call(client, id, args, random_key);
         }
-        let (database, now_ms) = (client.session.database, self.env.listing_ms(client.routing));
+        let database = client.session.database;
+        let now_ms = self.env.listing_ms(client.routing);
         self.read_keyspace(io, client, id, args, |data, out| match data.random_visible_key(database, now_ms) {
             Some(key) => out.bulk(&key),
             None => out.null(),
@@ -81,7 +82,8 @@ impl Shard {
 }
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (database, mut leads) = (call.database, false);
+    let database = call.database;
+    let mut leads = false;
     if !call.locked && !call.applied {
         match call.here(|shard, _| shard.shared_calls.counts.join(&call.core.tasks, database)) {
             Some(shared) => {
@@ -211,7 +213,8 @@ impl Shard {
 
 pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
-    let (database, client) = (call.database, call.routing);
+    let database = call.database;
+    let client = call.routing;
     let lock = call.lock_all(Mode::Shared).await?;
     let found =
         call.on_live(move |shard, _| matching_keys(&mut shard.data, shard.env.listing_ms(client), database, &pattern));
@@ -228,7 +231,8 @@ pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 /// Returns this shard's visible keys that match a glob pattern.
 fn matching_keys(data: &mut Data, now_ms: u64, database: usize, pattern: &[u8]) -> StringList {
-    let (mut found, mut cursor) = (StringList::default(), 0);
+    let mut found = StringList::default();
+    let mut cursor = 0;
     loop {
         data.keyspace_mut().sort_for_scan(database, cursor, threshold!(KEYS_PER_STEP));
         let next = data.keyspace().scan(
@@ -257,7 +261,8 @@ type Candidate = Option<(Vec<u8>, usize)>;
 
 fn choose(candidates: Vec<Candidate>) -> Option<Vec<u8>> {
     let total = candidates.iter().flatten().map(|(_, weight)| weight).sum();
-    let (pick, mut passed) = ((random_u64() as usize).checked_rem(total)?, 0);
+    let pick = (random_u64() as usize).checked_rem(total)?;
+    let mut passed = 0;
     candidates.into_iter().flatten().find_map(|(key, weight)| {
         passed += weight;
         (pick < passed).then_some(key)
@@ -265,7 +270,8 @@ fn choose(candidates: Vec<Candidate>) -> Option<Vec<u8>> {
 }
 
 pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (database, client) = (call.database, call.routing);
+    let database = call.database;
+    let client = call.routing;
     let draw = move |shard: &mut Shard, _: &mut ShardIo| -> Candidate {
         let key = shard.data.random_visible_key(database, shard.env.listing_ms(client))?;
         Some((key, shard.data.visible_keys(database).max(1)))

@@ -189,7 +189,8 @@ impl Shard {
         if client.subscribed && self.pubsub.needs_round_trip(&self.env) {
             return self.start_call(client, id, args, move |call| unsubscribe(call, kind));
         }
-        let (started, mut out) = (clock::ticks(), Out::default());
+        let started = clock::ticks();
+        let mut out = Out::default();
         self.pubsub.unsubscribe(&self.env, client, kind, names(args), &mut out);
         self.pubsub.send_confirmations(&mut self.clients, client, &out);
         record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());

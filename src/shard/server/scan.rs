@@ -155,7 +155,8 @@ impl Shard {
     fn local_page(&self, client: &Client, args: &Args<'_>) -> Option<(PagePart, ScanOptions)> {
         let (cursor, options) = parse(args).ok()?;
         let (owner, end) = self.env.slots.run_from(slot_at(cursor));
-        let (database, count) = (client.session.database, options.count);
+        let database = client.session.database;
+        let count = options.count;
         let is_local = owner == self.env.id
             && self.may_read_keyspace(client)
             && (end == SLOTS || self.data.keyspace().surely_fills_page(database, cursor, end, count));
@@ -178,8 +179,11 @@ pub(super) async fn scan_range(
     end: u16,
     options: ScanOptions,
 ) -> Result<(Option<u64>, Vec<StringList>), Error> {
-    let (slots, client, options) = (call.slots(), call.routing, Arc::new(options));
-    let (mut page, mut found) = (Page::new(call.database, cursor, end, options.count), Vec::new());
+    let slots = call.slots();
+    let client = call.routing;
+    let options = Arc::new(options);
+    let mut page = Page::new(call.database, cursor, end, options.count);
+    let mut found = Vec::new();
     while let Some((owner, part)) = page.next_part(&slots) {
         let options = options.clone();
         let work = move |shard: &mut Shard, _: &mut ShardIo| {
@@ -213,7 +217,8 @@ fn scan_part(
     options: &ScanOptions,
     mut emit: impl FnMut(&[u8]),
 ) -> (Next, usize) {
-    let (mut due, mut examined) = (Vec::new(), 0);
+    let mut due = Vec::new();
+    let mut examined = 0;
     data.keyspace_mut().sort_for_scan(database, cursor, count);
     let next = data.keyspace().scan_below(database, cursor, end, count, now.unix_ms, |met| {
         examined += 1;

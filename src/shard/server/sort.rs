@@ -75,7 +75,8 @@ pub(super) async fn sort(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error
 }
 
 async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Result<Out, Error> {
-    let (args, slots) = (call.args(), call.slots());
+    let args = call.args();
+    let slots = call.slots();
     let key = args.get(1).to_vec();
     let check = call.slot_check(id);
     let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
@@ -92,7 +93,8 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let order = query.order(&elements, weights.as_ref())?;
     let _transit = Transit::of(good_size(capacity_of(&order)));
     let max_bytes = if query.store.is_some() { usize::MAX } else { call.max_reply_bytes() };
-    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
     for pattern in query.gets() {
         let found = values_of(call, task, pattern, &elements, order.iter().copied()).await?;
         bytes += found.bytes();

@@ -117,7 +117,8 @@ pub(super) fn blocked_command_of(clients: &ClientTable, turn: Turn) -> Option<&B
 /// needs none or is not blocked any more.
 pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
     let blocked = blocked_command_of(clients, turn)?;
-    let (args, database) = (blocked.args.args(), blocked.database);
+    let args = blocked.args.args();
+    let database = blocked.database;
     let key = args.get(blocked.extra_key?);
     let of_turn = args.get(turn.argument);
     (key != of_turn).then(|| (KeyId::new(database, hasher.hash(key)), key.into()))

@@ -98,7 +98,8 @@ impl Shard {
     }
 
     fn may_observe_move(&self, client: &Client, request: &Request<'_>) -> bool {
-        let (env, hasher) = (&self.env, self.data.keyspace().hasher());
+        let env = &self.env;
+        let hasher = self.data.keyspace().hasher();
         match client.block.queued.as_ref().map(|multi| &multi.batch) {
             None => may_use_key_of_move(env, hasher, request.command, request.args),
             Some(batch) if request.id == self.dispatch.exec_id => {

@@ -20,10 +20,12 @@ impl Shard {
     /// Returns whether a block on this shard's keys may use up the room. Each new value is made of what the block's keys
     /// hold and its commands add.
     pub(super) fn may_use_up_room(&mut self, block: &Batch) -> bool {
-        let (mut source_bytes, mut new_values) = (block.held_bytes(), 0);
+        let mut source_bytes = block.held_bytes();
+        let mut new_values = 0;
         let mut add = |bytes: usize| source_bytes = source_bytes.saturating_add(bytes);
         for request in &block.requests {
-            let (command, args) = (self.env.commands.get(request.command), block.args(request));
+            let command = self.env.commands.get(request.command);
+            let args = block.args(request);
             // A command with one key makes no copy of it.
             if !matches!(self.dispatch.route(request.command), Route::One(_)) {
                 for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
@@ -42,7 +44,8 @@ impl Shard {
     /// Returns whether the block's next command has no room yet. A task then continues the block.
     #[cold]
     pub(super) fn pauses_for_room(&mut self, client: &mut Client, running: &mut Running) -> bool {
-        let (next, socket) = (self.env.commands.get(running.batch.requests[running.next].command), client.socket);
+        let next = self.env.commands.get(running.batch.requests[running.next].command);
+        let socket = client.socket;
         self.evictor().renew_ceiling(running.base_bytes);
         if next.growth.is_open_ended() {
             let bytes = self.data.next_growth(&self.env, running);
@@ -58,7 +61,9 @@ impl Shard {
             let has_room = wait_within_block(&core).await;
             core.with(|shard, io| {
                 shard.with_connection(socket, |shard, Connection { client, .. }| {
-                    client.block.running.iter_mut().for_each(|running| running.waits_for_room = has_room);
+                    if let Some(running) = &mut client.block.running {
+                        running.waits_for_room = has_room;
+                    }
                     client.paused_by.remove(PauseReason::TASK);
                     shard.continue_block(io, client);
                 })

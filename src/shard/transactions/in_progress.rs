@@ -122,7 +122,8 @@ impl InProgress {
         let entry = self.slab.vacant_entry();
         let number = entry.key();
         for part in parts.iter_mut().filter_map(|(_, part)| part.as_mut()) {
-            (part.transaction, part.can_be_refused) = (number, can_be_refused);
+            part.transaction = number;
+            part.can_be_refused = can_be_refused;
         }
         entry.insert(Transaction { coordinator, parts, work: Some(work), refusal, run: None, is_tentative });
         (number, actions)
@@ -197,7 +198,8 @@ impl InProgress {
 
     /// Returns whether a granted transaction is a run that holds a key for this use.
     pub(crate) fn run_holds(&self, env: &Env, number: usize, key: KeyUse<'_>) -> bool {
-        let (Transaction { parts, run, .. }, owner) = (&self.slab[number], env.slots.shard_of(key.hash.slot));
+        let Transaction { parts, run, .. } = &self.slab[number];
+        let owner = env.slots.shard_of(key.hash.slot);
         run.is_some()
             && parts.iter().any(|(shard, part)| *shard == owner && part.as_ref().is_some_and(|part| part.covers(key)))
     }

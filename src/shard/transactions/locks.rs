@@ -178,7 +178,8 @@ impl Locks {
     ) {
         // Clone the list of requested locks instead of taking it, because a client pause may make the transaction
         // request them again.
-        let (claims, number) = (checkout.claims.clone(), checkout.transaction);
+        let claims = checkout.claims.clone();
+        let number = checkout.transaction;
         if let Some(ticket) = self.acquire(gates, counters, &claims, Waiter::CheckOut { from, checkout }) {
             self.check_outs.insert((from, number), ticket);
         }

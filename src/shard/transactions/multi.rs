@@ -52,12 +52,12 @@ pub(crate) const NOT_ALLOWED_IN_MULTI_ERROR: Error = Error::text("ERR Command no
 fn begin_block(batches: &mut Batches, client: &mut Client) {
     debug_assert!(client.block.queued.is_none(), "a nested MULTI is refused before it gets here");
     let batch = batches.take();
-    let (database, failed) = (client.session.database, false);
+    let database = client.session.database;
     let traits = CombinedFlags::default();
     client.block.queued = Some(Box::new(Multi {
         batch,
         database,
-        failed,
+        failed: false,
         traits,
         needs: Needs::Keys,
         growth_bytes: 0,
@@ -171,7 +171,8 @@ impl Shard {
             needs = needs.max(Needs::HomeShard);
         }
         self.key_usage.count_block(&self.env, &mut self.metrics.stats.counters, &batch, &watched, needs);
-        let (fetches, base_bytes) = (needs == Needs::Everything, self.data.base_bytes());
+        let fetches = needs == Needs::Everything;
+        let base_bytes = self.data.base_bytes();
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { traits };
         let running =
             Running { fetches, may_outgrow: may_outgrow && !fetches, ..Running::new(batch, traits, base_bytes) };
@@ -248,7 +249,8 @@ impl Shard {
             plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
             if plan.involves_other_shards(self.env.id) {
                 plan.mark_locked();
-                (running.is_probing, client.session.modes.in_block) = (true, true);
+                running.is_probing = true;
+                client.session.modes.in_block = true;
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return;
             }
@@ -269,7 +271,8 @@ impl Shard {
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
         self.pubsub.receive_announcements(&self.env);
-        (running.audience, running.unix_ms) = (self.pubsub.audience(), self.env.now.unix_ms);
+        running.audience = self.pubsub.audience();
+        running.unix_ms = self.env.now.unix_ms;
         let count = running.batch.requests.len();
         if !matches!(verdict, Verdict::Runs) {
             running.next = count;
@@ -346,7 +349,8 @@ impl Shard {
         let start = client.reply_start();
         let visiting = running.transaction.is_some();
         self.data.begin_block(std::mem::take(&mut running.log));
-        let (id, args) = (request.command, running.batch.args(request));
+        let id = request.command;
+        let args = running.batch.args(request);
         let outer = self.pubsub.fix_audience(Some(running.audience));
         let unix_ms = std::mem::replace(&mut self.env.now.unix_ms, running.unix_ms);
         match self.authorizer().authorize_in_block(io, client, id, &args, request.origin.database.into()) {

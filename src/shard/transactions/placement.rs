@@ -82,7 +82,8 @@ pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, runnin
     let mut plan = Plan::new(&env.slots, client.socket);
     running.fetched = running.next;
     for request in running.batch.requests[running.next..].iter().take(threshold!(COMMANDS_PER_FETCH)) {
-        let (command, args) = (env.commands.get(request.command), running.batch.args(request));
+        let command = env.commands.get(request.command);
+        let args = running.batch.args(request);
         if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
             break;
         }

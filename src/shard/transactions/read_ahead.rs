@@ -38,7 +38,9 @@ impl ReadAhead {
         let is_next = (series.queue, series.db, &series.prefix[..]) == (queue, db, prefix)
             && series.number.checked_add(1) == Some(number);
         series.is_consecutive = Some(is_next && series.is_consecutive != Some(false));
-        (series.queue, series.db, series.number) = (queue, db, number);
+        series.queue = queue;
+        series.db = db;
+        series.number = number;
         prefix.clone_into(&mut series.prefix);
     }
 

@@ -70,7 +70,9 @@ impl Shard {
             return;
         }
         for name in self.transactions.waiters.timed_keys() {
-            let (waiters, hash, now_ms) = (&self.transactions.waiters, name.key_hash(), self.env.now.unix_ms);
+            let waiters = &self.transactions.waiters;
+            let hash = name.key_hash();
+            let now_ms = self.env.now.unix_ms;
             let is_due = self.transactions.lock_table().is_free(lock_key(hash), Mode::Shared)
                 && waiters
                     .key(name)

@@ -140,7 +140,8 @@ impl Shard {
         work: Work,
     ) -> Option<usize> {
         if plan.involves_other_shards(self.env.id) && plan.key_count() <= RUN_KEYS {
-            let (Runs { queues, unserved, .. }, fingerprint) = (&mut self.transactions.runs, plan.fingerprint());
+            let Runs { queues, unserved, .. } = &mut self.transactions.runs;
+            let fingerprint = plan.fingerprint();
             let queue = queues.entry(fingerprint).or_insert_with(|| {
                 unserved.push_back(fingerprint);
                 Queue::default()
@@ -178,7 +179,8 @@ impl Shard {
     }
 
     fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
-        let (client, has_scripts) = (first.client, first.work.is_script());
+        let client = first.client;
+        let has_scripts = first.work.is_script();
         let planned = client.map(|client| self.plan_ahead(client, has_scripts, &mut first.plan)).unwrap_or_default();
         if has_scripts {
             self.add_predicted_keys(queue, 1 + planned.count, &mut first.plan);
@@ -190,7 +192,8 @@ impl Shard {
 
     /// Requests the remote keys that `scripts` of the first client, and then the queued ones, will probably use.
     fn add_predicted_keys(&mut self, queue: u64, scripts: usize, plan: &mut Plan) {
-        let (Runs { queues, read_ahead, .. }, keyspace) = (&mut self.transactions.runs, self.data.keyspace());
+        let Runs { queues, read_ahead, .. } = &mut self.transactions.runs;
+        let keyspace = self.data.keyspace();
         let scripts = (scripts + queues.get(&queue).map_or(0, Queue::len)).min(threshold!(RUN_COMMANDS));
         read_ahead.predict(queue, scripts, |db, name| {
             rare_path!("a run borrows predicted keys");
@@ -227,7 +230,9 @@ impl Shard {
         }
         if let Some(Waiting { client, work, .. }) = self.take_next_in_queue(number) {
             let run = self.transactions.run_of(number);
-            (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
+            run.client = client;
+            run.commands += 1;
+            run.is_in_use = true;
             if let Some(connection) = client.and_then(|socket| self.clients.get_mut(socket)) {
                 connection.client.placement.stay_if_at_home(self.env.id, self.env.now.steady_ms);
             }

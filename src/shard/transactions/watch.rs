@@ -136,7 +136,9 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
 
 /// Runs WATCH in a cluster slot that is being migrated key by key. First checks that the keys are on this node.
 async fn watch_in_open_slot(call: Rc<TaskCall>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
-    let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
+    let args = call.args();
+    let check = call.slot_check(id);
+    let mut claims = Claims::new();
     call.here(|shard, _| {
         args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace().hasher().hash(key)), Mode::Shared));
     });

@@ -74,7 +74,8 @@ impl WholeNodeQueue {
         if self.current.is_some() || self.has_waiting() {
             return false;
         }
-        (self.is_overdue, self.since_ms) = (false, env.now.steady_ms);
+        self.is_overdue = false;
+        self.since_ms = env.now.steady_ms;
         !self.defers(env, replication, work)
     }
 

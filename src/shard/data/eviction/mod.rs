@@ -259,7 +259,8 @@ impl Evictor<'_> {
         if demand.bytes > LARGE_REQUEST_BYTES && !self.could_store(demand.bytes) {
             return Err(Error::OutOfMemory);
         }
-        let (data, granted) = (self.data.eviction.budget.data_bytes(self.env), room::take_granted_bytes());
+        let data = self.data.eviction.budget.data_bytes(self.env);
+        let granted = room::take_granted_bytes();
         // As in Redis, nothing is evicted while clients are paused.
         let has_room = data <= self.data.eviction.budget.target
             || self.gates.paused
@@ -325,7 +326,8 @@ impl Evictor<'_> {
         if data > self.data.eviction.budget.full_bytes() {
             self.update_fullness();
             self.data.eviction.has_evicted_while_full = true;
-            let (budget, level) = (&self.data.eviction.budget, level(self.env));
+            let budget = &self.data.eviction.budget;
+            let level = level(self.env);
             let emergency = budget.emergency_bytes(level).max(data.saturating_sub(granted));
             goal = budget.goal_bytes(level, demand);
             if demand.is_open_ended && data > emergency {
@@ -377,7 +379,8 @@ impl Evictor<'_> {
 
     /// Frees up to `max_keys` keys while the data exceeds `goal`. In an emergency, other shards' reports do not count.
     fn evict(&mut self, goal: usize, max_keys: usize, is_emergency: bool) -> Stop {
-        let (mut keys, mut freed) = (0, 0);
+        let mut keys = 0;
+        let mut freed = 0;
         let stop = loop {
             if self.data.eviction.budget.data_bytes(self.env) <= goal {
                 break Stop::WithinLimit;
@@ -495,7 +498,8 @@ impl Evictor<'_> {
     /// Reading the other shards' reports costs a cache miss each, so a turn lasts for a millisecond unless the shard grows.
     #[inline]
     fn turn(&mut self) -> Turn {
-        let (now_ms, own) = (self.env.now.steady_ms, memory::thread_data_bytes());
+        let now_ms = self.env.now.steady_ms;
+        let own = memory::thread_data_bytes();
         match self.data.eviction.turn {
             Some((turn, then_ms, own_then)) if then_ms == now_ms && own - own_then < RECOUNT_BYTES as i64 => turn,
             Some(_) | None => {

@@ -44,14 +44,17 @@ impl Evictor<'_> {
 
     fn step(&mut self, io: &mut ShardIo) {
         let is_locked = self.transactions.lock_table().is_shard_held() && !self.data.has_garbage();
-        let (env, eviction) = (self.env, &mut self.data.eviction);
+        let env = self.env;
+        let eviction = &mut self.data.eviction;
         if is_locked && !self.gates.paused {
             // The report stays, and a request goes unanswered. So the others wait for a short lock, but not a long one.
-            (eviction.locked_ms, eviction.step_at_ms) = (env.now.steady_ms, Some(env.now.steady_ms + BLOCKED_RETRY_MS));
+            eviction.locked_ms = env.now.steady_ms;
+            eviction.step_at_ms = Some(env.now.steady_ms + BLOCKED_RETRY_MS);
             return;
         }
         let is_asked = std::mem::take(&mut eviction.is_asked);
-        (eviction.turn, eviction.step_at_ms) = (None, None);
+        eviction.turn = None;
+        eviction.step_at_ms = None;
         if is_asked {
             own_report(env).note_request_received();
         }
@@ -63,7 +66,8 @@ impl Evictor<'_> {
             return;
         }
         self.publish_evictable();
-        let (data, target) = (self.update_fullness(), self.data.eviction.budget.target);
+        let data = self.update_fullness();
+        let target = self.data.eviction.budget.target;
         let began = (self.gates.full && !self.data.eviction.waiting.any()).then(Instant::now);
         let stop = self.evict(target, threshold!(EVICTIONS_PER_TURN), false);
         self.data.eviction.background_time += began.map_or(Duration::ZERO, |began| began.elapsed());
@@ -109,7 +113,8 @@ impl Evictor<'_> {
 
     /// Asks as many other shards as it takes to free `excess` bytes, and those whose reports are outdated.
     fn ask_other_shards(&mut self, io: &mut ShardIo, excess: usize) {
-        let (env, eviction) = (self.env, &mut self.data.eviction);
+        let env = self.env;
+        let eviction = &mut self.data.eviction;
         eviction.has_sampled = false;
         if env.shards() == 1 || super::has_spillers() {
             return;
@@ -123,7 +128,8 @@ impl Evictor<'_> {
     }
 
     fn end_tick(&mut self, io: &mut ShardIo) {
-        let (env, eviction) = (self.env, &mut self.data.eviction);
+        let env = self.env;
+        let eviction = &mut self.data.eviction;
         let has_excess = std::mem::take(&mut eviction.has_written)
             && eviction.budget.data_bytes(env) > eviction.budget.tolerated_bytes();
         if has_excess || eviction.step_at_ms.is_some_and(|due_ms| due_ms <= env.now.steady_ms) {

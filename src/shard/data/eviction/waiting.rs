@@ -67,7 +67,8 @@ impl Evictor<'_> {
     pub(crate) fn holds_back(&mut self, demand: Demand) -> bool {
         if !self.gates.lacks_room && self.lacks_room(demand) {
             rare_path!("a batch meets full memory");
-            (self.data.eviction.waiting.held, self.gates.lacks_room) = (Some(demand), true);
+            self.data.eviction.waiting.held = Some(demand);
+            self.gates.lacks_room = true;
         }
         self.gates.lacks_room
     }
@@ -114,7 +115,9 @@ impl Evictor<'_> {
 impl Shard {
     pub(super) fn resume_writes_with_room(&mut self, io: &mut ShardIo) {
         let data = self.evictor().update_fullness();
-        let (eviction, is_full, mut awaited) = (&mut self.data.eviction, self.gates.full, 0);
+        let eviction = &mut self.data.eviction;
+        let is_full = self.gates.full;
+        let mut awaited = 0;
         let mut fits = |demand| {
             let admitting = eviction.budget.admitting_bytes(level(&self.env), demand);
             let fits = !is_full || data <= admitting;
@@ -138,7 +141,8 @@ impl Shard {
 /// the keys that are left.
 pub(in crate::shard) async fn wait_within_block(core: &Rc<Core<Shard>>) -> bool {
     rare_path!("a block waits for eviction");
-    let (mut least, mut progressed) = (usize::MAX, Instant::now());
+    let mut least = usize::MAX;
+    let mut progressed = Instant::now();
     core.with(|shard, _| shard.data.eviction.waiting.blocks += 1);
     let has_room = loop {
         if !core.with(|shard, _| shard.evictor().lacks_room(Demand::OPEN_ENDED)) {
@@ -146,7 +150,8 @@ pub(in crate::shard) async fn wait_within_block(core: &Rc<Core<Shard>>) -> bool 
         }
         let data = core.with(|shard, _| shard.evictor().update_fullness());
         if data < least {
-            (least, progressed) = (data, Instant::now());
+            least = data;
+            progressed = Instant::now();
         } else if progressed.elapsed() >= BLOCK_EVICTION_STALL {
             break false;
         }

@@ -391,7 +391,8 @@ fn insert(
 ) -> Result<(), LoadError> {
     let mut clock = run.policy.loaded_clock(record.access, run.now_ms);
     let database = usize::from(run.database);
-    let (key, mut expire_at_ms) = (&record.key, record.expire_at_ms);
+    let key = &record.key;
+    let mut expire_at_ms = record.expire_at_ms;
     if record.part && !record.is_piece() {
         let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
         if let Some(supplement) = rdb::Supplement::of(record) {
@@ -415,7 +416,8 @@ fn insert(
         let loaded = if record.is_piece() {
             let joined = joiner.add(run.database, record, run.max_string_bytes, run.encodings);
             let Some(joined) = joined.map_err(|reason| run.corruption_error(reason))? else { return Ok(()) };
-            (expire_at_ms, clock) = (joined.expire_at_ms, run.policy.loaded_clock(joined.access, run.now_ms));
+            expire_at_ms = joined.expire_at_ms;
+            clock = run.policy.loaded_clock(joined.access, run.now_ms);
             Ok(Some(joined.value))
         } else {
             record.load(run.max_string_bytes, run.encodings)

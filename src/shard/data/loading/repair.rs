@@ -75,7 +75,8 @@ impl Shard {
     fn install_some_of_repair(&mut self, id: u64, logs: bool) -> (bool, Option<LogBatch>) {
         let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return (false, None) };
         let mut log = StepLog { is_incomplete: !logs, ..StepLog::default() };
-        let (names, budget) = (&mut load.stale_names, threshold!(KEYS_PER_STEP));
+        let names = &mut load.stale_names;
+        let budget = threshold!(KEYS_PER_STEP);
         let has_more = self.data.keyspace.merge_some(names, &mut load.incoming, budget, |change| log.add(change));
         log.commands.transit = Transit::of(log.commands.bytes.capacity());
         if self.env.loading != Loading::Blocking {

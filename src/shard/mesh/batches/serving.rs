@@ -55,7 +55,8 @@ impl Shard {
             return;
         }
         let mut waiting: HashSet<SocketId> = self.batches.held_back.clients_of(from).collect();
-        let (mut reads, all) = (self.batches.take(), std::mem::replace(batch, self.batches.take()));
+        let mut reads = self.batches.take();
+        let all = std::mem::replace(batch, self.batches.take());
         for request in &all.requests {
             if !is_read(&self.env, request) {
                 waiting.insert(request.origin.socket);
@@ -235,7 +236,8 @@ impl Shard {
         }
         let pauses = self.gates.paused
             && self.transactions.postponed.must_wait(&self.env, &self.gates, from, std::slice::from_ref(request));
-        let (locks, keyspace) = (&self.transactions.locks, self.data.keyspace());
+        let locks = &self.transactions.locks;
+        let keyspace = self.data.keyspace();
         let is_locked = || !locks.are_free(self.env.commands.get(request.command), args, keyspace.hasher());
         if !(pauses || self.gates.locks && is_locked()) {
             return false;

@@ -174,7 +174,8 @@ impl TaskCall {
         shard: usize,
         f: impl FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static,
     ) -> Option<R> {
-        let (in_block, now_ms) = (self.locked, self.fixed_now_ms);
+        let in_block = self.locked;
+        let now_ms = self.fixed_now_ms;
         ask(&self.core, shard, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, f))
             .await
     }
@@ -185,7 +186,8 @@ impl TaskCall {
         shards: &[usize],
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
-        let (in_block, now_ms) = (self.locked, self.fixed_now_ms);
+        let in_block = self.locked;
+        let now_ms = self.fixed_now_ms;
         let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f);
         on_each(&self.core, shards, run).await
     }

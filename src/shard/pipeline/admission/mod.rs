@@ -264,7 +264,8 @@ impl Shard {
         if !self.gates.memory_limit {
             return Ok(());
         }
-        let (flags, bytes) = (self.env.commands.get(id).flags, if applied { 0 } else { args.request_bytes() });
+        let flags = self.env.commands.get(id).flags;
+        let bytes = if applied { 0 } else { args.request_bytes() };
         if bytes > SMALL_BYTES {
             // Only a string keeps the allocation in which it arrived.
             let keeps = self.env.commands.get(id).group == Group::String && args.frame().is_none();

@@ -31,7 +31,8 @@ impl KeyClaims<'_> {
     #[inline]
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         declared_keys(args, invocation.keys).all(|name| {
-            let (db, hash) = (footprint.database, footprint.hash(self.data.keyspace().hasher(), name));
+            let db = footprint.database;
+            let hash = footprint.hash(self.data.keyspace().hasher(), name);
             self.claim_at_start(footprint, KeyUse { db, hash, name, changes: true })
         }) && invocation.expected_keys().all(|key| self.claim_at_start(footprint, key))
     }
@@ -147,13 +148,15 @@ impl KeyClaims<'_> {
         if footprint.holds_whole_node && self.env.is_alone() {
             return Ok(None);
         }
-        let (mut need, mut single) = (None, None);
+        let mut need = None;
+        let mut single = None;
         let write = PlannedWrite { name: command.name, args, now_ms: footprint.now_ms };
         match route {
             // MOVE takes the general path below, because it uses its one key in two databases.
             Route::One(index) if command.name != "move" => {
                 let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
-                let (db, key) = (footprint.database, args.get(index.into()));
+                let db = footprint.database;
+                let key = args.get(index.into());
                 single = Some(self.claim_key(invocation, footprint, db, key, changes.then_some(&write), &mut need));
             }
             _ => for_each_claim(command, args, footprint.database, |db, key, changes| {
@@ -182,14 +185,16 @@ impl KeyClaims<'_> {
         need: &mut Option<Need>,
     ) -> KeyHash {
         let hash = footprint.hash(self.data.keyspace().hasher(), key);
-        let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
+        let name = (db, hash.hash);
+        let is_here = self.env.slots.shard_of(hash.slot) == self.env.id;
         if footprint.holds_whole_node {
             if !is_here {
                 self.claim_from_table(footprint, db, hash, key, need);
             }
             return hash;
         }
-        let (known, wanted) = (footprint.keys.get(&name).copied(), KeyUse { db, hash, name: key, changes: true });
+        let known = footprint.keys.get(&name).copied();
+        let wanted = KeyUse { db, hash, name: key, changes: true };
         if known.is_none() {
             footprint.undeclared.insert(wanted);
         }

@@ -140,7 +140,8 @@ impl Footprint {
         while let Some(slot) = self.parts.last_slot() {
             self.parts.undo_last(data.keyspace_with(slot));
         }
-        (self.log, self.deferred_effects) = Default::default();
+        self.log = LogBlock::default();
+        self.deferred_effects = Vec::new();
     }
 
     /// Collects write log entries in the script's own buffer until [`Footprint::leave_log`] is called. If `replicates`
@@ -249,9 +250,15 @@ impl Scripts {
     ) -> Box<Footprint> {
         let mut footprint = self.spare.take().unwrap_or_default();
         let database = usize::from(invocation.origin.database);
-        (footprint.database, footprint.now_ms, footprint.transaction) = (database, env.now.unix_ms, transaction);
-        (footprint.wrote, footprint.hold, footprint.was_suspended) = (false, Hold::NONE, false);
-        (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
+        footprint.database = database;
+        footprint.now_ms = env.now.unix_ms;
+        footprint.transaction = transaction;
+        footprint.wrote = false;
+        footprint.hold = Hold::NONE;
+        footprint.was_suspended = false;
+        footprint.time_us = None;
+        footprint.has_receivers = false;
+        footprint.is_busy = false;
         footprint.holds_whole_node = scope == Scope::WholeNode;
         footprint.log = invocation.take_block_log(data);
         footprint
