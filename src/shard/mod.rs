@@ -76,6 +76,8 @@ pub(crate) use shared::Shared;
 use self::clients::{group_ports, in_process, output};
 use self::limits::IDLE_POLLS;
 use self::mesh::{backpressure, slow_shards};
+use self::pipeline::admission::Gates;
+use self::pipeline::metrics::Metrics;
 use self::transactions::ready_keys::Serving;
 use crate::base::clock;
 use crate::base::write_waits::WaitReason;
@@ -232,7 +234,7 @@ impl Service for Shard {
             Message::Answer { token, value } => self.questions.deliver(token, value),
             Message::Order(order) => self.on_order(io, *order),
             Message::Apply { bytes, merged_blocks } => {
-                self.count_blocks(merged_blocks.into());
+                self.metrics.count_blocks(&self.dispatch, merged_blocks.into());
                 self.apply_pieces(io, &bytes);
             }
             Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
@@ -273,12 +275,12 @@ impl Service for Shard {
         self.post_publications(io);
         self.cluster.post_committed(&self.env, &mut self.clients, io);
         self.pubsub.exchange.fill_inboxes(&self.env);
-        let polling = self.poll_interval();
+        let polling = poll_interval(&self.env, &self.gates, &self.metrics);
         self.batches.post_all(&mut self.metrics.stats.counters, io, polling);
         if self.moves.has_pending() {
             self.advance_moves(io);
         }
-        self.finish_due_moves(io);
+        self.transactions.finish_due_moves(&self.env, &mut self.clients, &self.pauses, io);
         // Buffers that come and go leave free pages too.
         if self.data.has_written_under_maxmemory() || self.client_memory.is_tight() {
             self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters);
@@ -288,14 +290,15 @@ impl Service for Shard {
         self.time_write_waits();
         self.data.schedule_eviction(&self.env, io);
         self.data.start_cold_reads(&self.env, io);
-        let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
+        let has_turns = self.clients.has_runnable()
+            || self.sequenced.is_deferred_read_due(&self.env, &self.clients, &self.client_memory);
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.
             let waits = self
                 .client_memory
                 .tick
                 .waits_for_bundles(self.env.now.steady_ms, self.sequenced.expected_reply_bytes())
-                || !has_turns && self.awaits_heavy_runs();
+                || !has_turns && self.fairness.awaits_heavy_runs(&self.env, &self.transactions);
             if waits { io.poll_soon() } else { io.tick_again() }
         }
         if self.sequenced.has_ready() {
@@ -304,7 +307,7 @@ impl Service for Shard {
         if let Some(interval) = polling {
             io.poll_after(interval);
         }
-        if self.env.had_slow_shards() && (self.transactions.awaits_whole_node() || self.accepts_for_slow_shards()) {
+        if self.env.had_slow_shards() && (self.transactions.awaits_whole_node() || self.env.accepts_for_slow_shards()) {
             // No event signals the end of a slow command, or a connection at another shard's listener.
             io.wake_within(slow_shards::POLL_INTERVAL);
         }
@@ -474,7 +477,7 @@ impl Shard {
             self.advance_removal(io);
         }
         self.run_granted(io);
-        self.send_own_expiries(io);
+        self.data.send_own_expiries(&self.env, io);
         if self.pubsub.has_deferred() {
             self.pubsub.flush_all_deferred(&self.env, &mut self.clients);
         }
@@ -500,19 +503,18 @@ impl Shard {
         }
     }
 
-    /// Returns the interval after which this shard polls for its next tick, or `None` if it is woken.
-    #[inline]
-    fn poll_interval(&self) -> Option<Duration> {
-        let interval_us = self.env.shared.shards.poll_interval_us.load(Ordering::Relaxed);
-        // All clients wait for a slot move, which takes many round trips.
-        let polls =
-            interval_us > 0 && !self.gates.moving && self.metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000;
-        polls.then(|| Duration::from_micros(interval_us))
-    }
-
     /// Sets the time that the following commands see, and starts timing the tick.
     fn read_clock(&mut self) {
         self.env.now = clock::Now::read();
         self.metrics.begin_tick();
     }
+}
+
+/// Returns the interval after which this shard polls for its next tick, or `None` if it is woken.
+#[inline]
+fn poll_interval(env: &Env, gates: &Gates, metrics: &Metrics) -> Option<Duration> {
+    let interval_us = env.shared.shards.poll_interval_us.load(Ordering::Relaxed);
+    // All clients wait for a slot move, which takes many round trips.
+    let polls = interval_us > 0 && !gates.moving && metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000;
+    polls.then(|| Duration::from_micros(interval_us))
 }

@@ -86,6 +86,13 @@ fn shard_with_fewest_clients(env: &Env) -> usize {
         .unwrap_or(env.id)
 }
 
+impl Env {
+    /// Returns whether this is the first active shard that is not slow.
+    pub(in crate::shard) fn accepts_for_slow_shards(&self) -> bool {
+        self.id < self.shared.active_shards() && (0..self.id).all(|shard| self.is_slow(shard))
+    }
+}
+
 impl Shard {
     /// Refuses a new connection, or starts serving it on this shard or another.
     pub(in crate::shard) fn accept(&mut self, io: &mut ShardIo, arrival: Arrival) {
@@ -94,15 +101,10 @@ impl Shard {
         }
     }
 
-    /// Returns whether this is the first active shard that is not slow.
-    pub(in crate::shard) fn accepts_for_slow_shards(&self) -> bool {
-        self.env.id < self.env.shared.active_shards() && (0..self.env.id).all(|shard| self.env.is_slow(shard))
-    }
-
     /// Accepts the connections that wait at the listeners of slow shards, if that is this shard's job.
     #[cold]
     pub(in crate::shard) fn accept_for_slow_shards(&mut self, io: &mut ShardIo) {
-        if !self.accepts_for_slow_shards() || self.env.shared.process.stopping.load(Ordering::Relaxed) {
+        if !self.env.accepts_for_slow_shards() || self.env.shared.process.stopping.load(Ordering::Relaxed) {
             return;
         }
         let of_slow = self.env.slow_shards().filter_map(|(shard, _)| self.env.shared.of(shard).listeners.get());
@@ -128,7 +130,11 @@ impl Shard {
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
         let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;
-        let purpose = if needs_primary { Purpose::Primary } else { self.purpose_of_new_client() };
+        let purpose = if needs_primary {
+            Purpose::Primary
+        } else {
+            self.failover.purpose_of_new_client(&self.env, &self.replication)
+        };
         self.failover.set_purpose(&self.env, &mut client, purpose);
         client.placement.pinned.set(is_reserved || matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.client_memory.admit(&mut client);

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::intake::request_bytes;
 use super::memory::{ClientMemory, input_bytes, total_bytes};
 use crate::base::memory;
+use crate::observe::stats::Counters;
 use crate::pubsub::Registry;
 use crate::runtime::{Core, ExecutorId, SocketId, unsent_bytes};
 use crate::session::client::{Client, Connection};
@@ -213,26 +214,53 @@ impl ClientMemory {
             tasks.spawn(evict_clients(core));
         }
     }
-}
 
-impl Shard {
+    /// Reports the eviction of a client whose reply or value the node had no memory for.
+    pub(super) fn report_oversized(
+        &self,
+        env: &Env,
+        registry: &Registry,
+        counters: &mut Counters,
+        io: &mut ShardIo,
+        connection: &mut Connection,
+    ) {
+        connection.client.output.ready.clear();
+        report_eviction(
+            env,
+            registry,
+            counters,
+            io,
+            connection,
+            Excess::Headroom { size: self.headroom.bytes, bytes: 0, is_fatal: true },
+        );
+    }
+
     /// Charges a client. Returns whether it exceeds `maxmemory-clients` on its own, and reports its eviction if so. No
     /// other shard has to be asked then, and the caller closes it before it gets another reply.
     #[inline]
-    pub(super) fn exceeds_maxmemory_clients(&mut self, io: &mut ShardIo, connection: &mut Connection) -> bool {
-        if !self.client_memory.charges(&connection.client) {
+    pub(super) fn exceeds_maxmemory_clients(
+        &mut self,
+        env: &Env,
+        registry: &Registry,
+        counters: &mut Counters,
+        io: &mut ShardIo,
+        connection: &mut Connection,
+    ) -> bool {
+        if !self.charges(&connection.client) {
             return false;
         }
-        self.client_memory.charge(&self.env, self.pubsub.registry(), connection);
+        self.charge(env, registry, connection);
         let client = &connection.client;
-        let limit = self.client_memory.limits.total;
+        let limit = self.limits.total;
         let evicts = client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, false);
         if evicts {
-            self.report_eviction(io, connection, Excess::Total { limit });
+            report_eviction(env, registry, counters, io, connection, Excess::Total { limit });
         }
         evicts
     }
+}
 
+impl Shard {
     /// Closes a chosen client, unless it has left, become exempt or freed most of its memory meanwhile.
     fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
         let Some(connection) = self.clients.get_mut(socket) else { return };
@@ -240,33 +268,39 @@ impl Shard {
         if excess.may_close(&connection.client, is_stalled)
             && excess.bytes_of(self.pubsub.registry(), connection) > bytes / 2
         {
-            self.with_connection(socket, |shard, connection| shard.report_eviction(io, connection, excess));
+            self.with_connection(socket, |shard, connection| {
+                report_eviction(
+                    &shard.env,
+                    shard.pubsub.registry(),
+                    &mut shard.metrics.stats.counters,
+                    io,
+                    connection,
+                    excess,
+                )
+            });
             self.close(io, socket);
         }
     }
+}
 
-    /// Reports the eviction of a client whose reply or value the node had no memory for.
-    pub(super) fn report_oversized(&mut self, io: &mut ShardIo, connection: &mut Connection) {
-        connection.client.output.ready.clear();
-        self.report_eviction(
-            io,
-            connection,
-            Excess::Headroom { size: self.client_memory.headroom.bytes, bytes: 0, is_fatal: true },
-        );
+#[cold]
+fn report_eviction(
+    env: &Env,
+    registry: &Registry,
+    counters: &mut Counters,
+    io: &mut ShardIo,
+    connection: &Connection,
+    excess: Excess,
+) {
+    let description = describe_connection(env, registry, io, connection);
+    let line = loggable_line(description);
+    match excess {
+        Excess::Total { .. } => info!("Evicting client: {line}"),
+        Excess::Headroom { size, .. } => warn!(
+            "Evicting client: {line}. The headroom of {size} bytes has no room for it: lower maxmemory, or give the node more memory."
+        ),
     }
-
-    #[cold]
-    fn report_eviction(&mut self, io: &mut ShardIo, connection: &Connection, excess: Excess) {
-        let description = describe_connection(&self.env, self.pubsub.registry(), io, connection);
-        let line = loggable_line(description);
-        match excess {
-            Excess::Total { .. } => info!("Evicting client: {line}"),
-            Excess::Headroom { size, .. } => warn!(
-                "Evicting client: {line}. The headroom of {size} bytes has no room for it: lower maxmemory, or give the node more memory."
-            ),
-        }
-        self.metrics.stats.counters.evicted_clients += 1;
-    }
+    counters.evicted_clients += 1;
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl Shard {
             connection.client.output.written_bytes += data.len();
             shard.receive(io, connection, data);
         });
-        self.check_intake(io);
+        self.client_memory.check_intake(&mut self.clients, io);
     }
 
     /// Handles part of a large value that was received directly into its final buffer.
@@ -83,7 +83,13 @@ impl Shard {
             if connection.client.session.modes.from_primary {
                 shard.clients.mark_for_flush(&mut connection.client);
             }
-            if shard.exceeds_maxmemory_clients(io, connection) {
+            if shard.client_memory.exceeds_maxmemory_clients(
+                &shard.env,
+                shard.pubsub.registry(),
+                &mut shard.metrics.stats.counters,
+                io,
+                connection,
+            ) {
                 return Disposition::Close;
             }
             let Shard { env, client_memory, clients, metrics, .. } = shard;

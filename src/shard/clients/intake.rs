@@ -12,8 +12,9 @@ use crate::resp::Overflow;
 use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::runtime::{ReceiveStep, SocketId};
 use crate::session::client::{Client, Connection, Input};
+use crate::session::table::ClientTable;
 use crate::shard::limits::{MAX_VALUE_WAIT_MS, MIN_CREDIT_BYTES};
-use crate::shard::{Env, Shard, ShardIo};
+use crate::shard::{Env, ShardIo};
 
 /// Returns the size of a client's unexecuted commands.
 pub(super) fn request_bytes(input: &Input, client: &Client) -> usize {
@@ -118,6 +119,24 @@ impl ClientMemory {
         }
         false
     }
+
+    #[cold]
+    fn limit_intake(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+        self.limits_intake = true;
+        for connection in clients.iter_mut() {
+            connection.free_idle_buffers();
+            set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
+        }
+    }
+
+    /// Starts the limit if the headroom is tight. This runs within a tick too, because epoll reads a thousand sockets
+    /// in one. Housekeeping ends the limit.
+    #[inline]
+    pub(super) fn check_intake(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+        if self.is_tight() && !self.limits_intake {
+            self.limit_intake(clients, io);
+        }
+    }
 }
 
 #[inline]
@@ -125,25 +144,5 @@ fn set_step(io: &mut ShardIo, socket: SocketId, input: &mut Input, step: Receive
     if input.step != step {
         input.step = step;
         io.set_receive_step(socket, step);
-    }
-}
-
-impl Shard {
-    /// Starts the limit if the headroom is tight. This runs within a tick too, because epoll reads a thousand sockets
-    /// in one. Housekeeping ends the limit.
-    #[inline]
-    pub(super) fn check_intake(&mut self, io: &mut ShardIo) {
-        if self.client_memory.is_tight() && !self.client_memory.limits_intake {
-            self.limit_intake(io);
-        }
-    }
-
-    #[cold]
-    fn limit_intake(&mut self, io: &mut ShardIo) {
-        self.client_memory.limits_intake = true;
-        for connection in self.clients.iter_mut() {
-            connection.free_idle_buffers();
-            set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
-        }
     }
 }

@@ -23,7 +23,7 @@ use crate::shard::limits::MIN_CREDIT_BYTES;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::{Dispatch, Request};
 use crate::shard::scripts::is_script;
-use crate::shard::{Env, Route, Shard};
+use crate::shard::{Env, Route};
 
 /// The commands that have recently had a large reply on this shard, each with the largest size.
 #[derive(Default)]
@@ -159,46 +159,65 @@ impl ClientMemory {
         self.await_credit(env, client.socket, Need::Command, bytes);
         false
     }
-}
 
-impl Shard {
     /// Records a reply that another shard has built for a block, so that later blocks need not guess.
     #[inline]
-    pub(in crate::shard) fn note_remote_reply(&mut self, id: CommandId, response: &Response) {
-        if !self.dispatch.cost(id).is_bounded() {
-            self.client_memory.note_reply(&mut self.gates, id, response.reply_bytes as usize);
+    pub(in crate::shard) fn note_remote_reply(
+        &mut self,
+        gates: &mut Gates,
+        dispatch: &Dispatch,
+        id: CommandId,
+        response: &Response,
+    ) {
+        if !dispatch.cost(id).is_bounded() {
+            self.note_reply(gates, id, response.reply_bytes as usize);
         }
     }
 
-    /// Returns whether a command must wait for the credit for its reply, and pauses the client if so.
-    #[inline]
-    pub(in crate::shard) fn waits_for_credit(&mut self, client: &mut Client, request: &Request<'_>) -> bool {
-        (self.gates.large_replies || !matches!(self.dispatch.route(request.id), Route::One(_)))
-            && self
-                .credit_for_reply(client, request)
-                .is_some_and(|bytes| !self.client_memory.admits_command(&self.env, client, bytes))
-    }
-
     #[inline(never)]
-    fn credit_for_reply(&self, client: &Client, request: &Request<'_>) -> Option<usize> {
+    fn credit_for_reply(
+        &self,
+        env: &Env,
+        gates: &Gates,
+        dispatch: &Dispatch,
+        keyspace: &Keyspace,
+        client: &Client,
+        request: &Request<'_>,
+    ) -> Option<usize> {
         let Request { id, command, args, .. } = *request;
-        let Shard { env, dispatch, client_memory: memory, .. } = self;
-        let worst_case = || memory.worst_case_bytes(env, dispatch, std::iter::once((id, args.len())));
+        let worst_case = || self.worst_case_bytes(env, dispatch, std::iter::once((id, args.len())));
         let bytes = match (&client.block.queued, command.handler) {
             _ if client.session.modes.from_primary => return None,
             (Some(multi), Handler::Server(Server::Exec)) => {
                 let commands =
                     multi.batch.requests.iter().map(|queued| (queued.command, multi.batch.args(queued).len()));
-                memory.worst_case_bytes(env, dispatch, commands)
+                self.worst_case_bytes(env, dispatch, commands)
             }
             (None, Handler::Server(Server::Keys)) => worst_case(),
             (None, Handler::Data(_)) if matches!(dispatch.route(id), Route::Many) => worst_case(),
-            (None, _) if self.gates.large_replies => {
-                return memory.credit_to_run(env, self.data.keyspace(), id, client.session.database, args);
+            (None, _) if gates.large_replies => {
+                return self.credit_to_run(env, keyspace, id, client.session.database, args);
             }
             _ => return None,
         };
         let pipelined = client.output.replies.len() + 1;
-        memory.needs_credit(bytes, env.shared.client_count() * pipelined).then_some(bytes)
+        self.needs_credit(bytes, env.shared.client_count() * pipelined).then_some(bytes)
+    }
+
+    /// Returns whether a command must wait for the credit for its reply, and pauses the client if so.
+    #[inline]
+    pub(in crate::shard) fn waits_for_credit(
+        &mut self,
+        env: &Env,
+        gates: &Gates,
+        dispatch: &Dispatch,
+        keyspace: &Keyspace,
+        client: &mut Client,
+        request: &Request<'_>,
+    ) -> bool {
+        (gates.large_replies || !matches!(dispatch.route(request.id), Route::One(_)))
+            && self
+                .credit_for_reply(env, gates, dispatch, keyspace, client, request)
+                .is_some_and(|bytes| !self.admits_command(env, client, bytes))
     }
 }

@@ -52,7 +52,7 @@ impl Shard {
         self.clients.end_flush(to_flush);
         if self.client_memory.is_tight() {
             self.trim_spare_buffers();
-            self.check_intake(io);
+            self.client_memory.check_intake(&mut self.clients, io);
         }
         self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
         self.client_memory.enforce_limits(&self.env);
@@ -80,14 +80,26 @@ impl Shard {
             return Disposition::Close;
         }
         if client.output.overflow == Overflow::Headroom {
-            self.report_oversized(io, connection);
+            self.client_memory.report_oversized(
+                &self.env,
+                self.pubsub.registry(),
+                &mut self.metrics.stats.counters,
+                io,
+                connection,
+            );
             return Disposition::Close;
         }
         if exceeds_output_limit(&self.env.config, client, pending) {
             self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
             return Disposition::Close;
         }
-        if self.exceeds_maxmemory_clients(io, connection) {
+        if self.client_memory.exceeds_maxmemory_clients(
+            &self.env,
+            self.pubsub.registry(),
+            &mut self.metrics.stats.counters,
+            io,
+            connection,
+        ) {
             return Disposition::Close;
         }
         let client = &mut connection.client;

@@ -12,9 +12,11 @@ use std::sync::atomic::Ordering;
 use super::listeners::{LISTENER_RESERVE, LISTENER_RESERVE_TLS, LISTENER_TCP, uses_tls};
 use crate::acl::member;
 use crate::commands::Error;
+use crate::observe::stats::ShardStats;
 use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
+use crate::session::table::ClientTable;
 use crate::shard::limits::{RESERVE_TIMEOUT_MS, RESERVED_CONNECTIONS};
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -71,18 +73,20 @@ impl Shard {
             let is_counted = client.paused_by.has(PauseReason::ENDING);
             self.reserve.0.pop_front();
             if takes_error && !is_counted {
-                self.with_connection(socket, |shard, connection| shard.refuse_reserved(&mut connection.client));
+                self.with_connection(socket, |shard, connection| {
+                    refuse_reserved(&mut shard.clients, &mut shard.metrics.stats, &mut connection.client)
+                });
             } else {
                 self.metrics.stats.counters.connections_rejected += u64::from(!is_counted);
                 self.close(io, socket);
             }
         }
     }
+}
 
-    /// Ends a reserved connection with the error of `maxclients`.
-    #[cold]
-    pub(in crate::shard) fn refuse_reserved(&mut self, client: &mut Client) {
-        self.metrics.stats.counters.connections_rejected += 1;
-        self.clients.end_with_error(&mut self.metrics.stats, client, &MAX_CLIENTS_ERROR);
-    }
+/// Ends a reserved connection with the error of `maxclients`.
+#[cold]
+pub(in crate::shard) fn refuse_reserved(clients: &mut ClientTable, stats: &mut ShardStats, client: &mut Client) {
+    stats.counters.connections_rejected += 1;
+    clients.end_with_error(stats, client, &MAX_CLIENTS_ERROR);
 }

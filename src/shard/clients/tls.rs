@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io;
 
 use super::accepting::{PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode};
+use super::reserve::refuse_reserved;
 use crate::acl::Users;
 use crate::commands::Error;
 use crate::config::{Config, TlsUserField};
@@ -54,7 +55,7 @@ impl Shard {
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
             } else if client.session.is_reserved() && (config.group.is_none() || config.replication_tls().is_none()) {
                 // No member connects with TLS, so the first command need not be awaited.
-                shard.refuse_reserved(client);
+                refuse_reserved(&mut shard.clients, &mut shard.metrics.stats, client);
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
                 // If the certificate names no usable user, the client stays connected and may still use AUTH.
                 log_in_as(&mut shard.authorizer(), client, &user);

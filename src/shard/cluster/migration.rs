@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use subtle::{Choice, ConstantTimeEq};
 
-use super::{NOT_ENABLED, drop_slots};
+use super::{ClusterPart, NOT_ENABLED, drop_slots};
 use crate::acl::log::Context;
 use crate::acl::{Denial, Reason, Users};
 use crate::cluster::migration::redis::INTERNAL_USER;
@@ -22,13 +22,15 @@ use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::runtime::{CONTROL, Core};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::ControlRequest;
+use crate::shard::data::Data;
 use crate::shard::data::eviction::Demand;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Answer, SHUTTING_DOWN, TaskCall, ask_control};
 use crate::shard::role::Role;
 use crate::shard::server::slot_sizes;
-use crate::shard::{Shard, ShardIo, WritePauseReason, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
 
@@ -123,6 +125,52 @@ pub(crate) fn is_internal_login(args: &Args<'_>) -> bool {
     args.len() == 3 && args.get(1) == INTERNAL_USER.as_bytes()
 }
 
+impl ClusterPart {
+    pub(in crate::shard) fn on_migration_order(
+        &self,
+        env: &Env,
+        data: &mut Data,
+        pauses: &Pauses,
+        order: MigrationOrder,
+    ) {
+        let Some((core, tasks)) = env.executor() else {
+            return; // the executor is ending
+        };
+        match order {
+            MigrationOrder::Hide(slots) => data.set_importing(env, pauses, slots),
+            MigrationOrder::HideRemoved(slots) => self.hide_foreign_slots(data, &slots),
+            MigrationOrder::Announce(task) => data.log_task_note(env, pauses, &task),
+            MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
+                drop_slots(&core, slots).await;
+                report(&core, Report::Purged { task });
+            }),
+            MigrationOrder::Read { task, wanted } => tasks.spawn(async move {
+                let part = run_with_all_keys_locked(&core, Mode::Shared, wanted, |shard, io, wanted| {
+                    Ok(shard.read_part(io, wanted))
+                })
+                .await;
+                let mut part = part.flatten();
+                if let Some(part) = &mut part
+                    && let Some(values) = crate::shard::data::tier::fetch(&core, part.stubs()).await
+                {
+                    part.add_cold_values(&values);
+                }
+                report(&core, Report::Read { task, part });
+            }),
+            MigrationOrder::Run { task, batch } => {
+                let id = env.id;
+                tasks.spawn(async move {
+                    if let Some(result) =
+                        run_with_all_keys_locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await
+                    {
+                        report(&core, Report::Ran { task, core: id, result });
+                    }
+                });
+            }
+        }
+    }
+}
+
 impl Shard {
     /// Runs the AUTH of a Redis node. It accepts the secrets that the cluster's Redis nodes have announced, so it fails
     /// in a cluster without any. The connection then leaves for the control executor, and gains no client's rights.
@@ -188,44 +236,6 @@ impl Shard {
             None => Error::Syntax,
         };
         self.answer(client, id, args, |_, _, _| Err(error));
-    }
-
-    pub(in crate::shard) fn on_migration_order(&mut self, order: MigrationOrder) {
-        let Some((core, tasks)) = self.env.executor() else {
-            return; // the executor is ending
-        };
-        match order {
-            MigrationOrder::Hide(slots) => self.data.set_importing(&self.env, &self.pauses, slots),
-            MigrationOrder::HideRemoved(slots) => self.hide_foreign_slots(&slots),
-            MigrationOrder::Announce(task) => self.data.log_task_note(&self.env, &self.pauses, &task),
-            MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
-                drop_slots(&core, slots).await;
-                report(&core, Report::Purged { task });
-            }),
-            MigrationOrder::Read { task, wanted } => tasks.spawn(async move {
-                let part = run_with_all_keys_locked(&core, Mode::Shared, wanted, |shard, io, wanted| {
-                    Ok(shard.read_part(io, wanted))
-                })
-                .await;
-                let mut part = part.flatten();
-                if let Some(part) = &mut part
-                    && let Some(values) = crate::shard::data::tier::fetch(&core, part.stubs()).await
-                {
-                    part.add_cold_values(&values);
-                }
-                report(&core, Report::Read { task, part });
-            }),
-            MigrationOrder::Run { task, batch } => {
-                let id = self.env.id;
-                tasks.spawn(async move {
-                    if let Some(result) =
-                        run_with_all_keys_locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await
-                    {
-                        report(&core, Report::Ran { task, core: id, result });
-                    }
-                });
-            }
-        }
     }
 
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {

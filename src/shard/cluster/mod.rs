@@ -26,6 +26,7 @@ pub(super) use pubsub::is_bus_behind;
 pub(crate) use pubsub::{BusDeliveries, BusMessages};
 pub(crate) use removal::{await_removal, drop_slots, flush_slot};
 
+use super::data::Data;
 use super::limits::TRACKING_EVICTIONS_PER_ROUND;
 use super::{Env, Shard, ShardIo};
 use crate::commands::Error;
@@ -80,14 +81,14 @@ impl ClusterPart {
             clients.resume_socket(&env.commands, socket, PauseReason::PAUSE);
         }
     }
+
+    /// Hides the keys of those `slots` that belong to another node, and shows those of slots that no longer do.
+    fn hide_foreign_slots(&self, data: &mut Data, slots: &SlotSet) {
+        data.lose_slots(slots, &self.view.foreign_slots());
+    }
 }
 
 impl Shard {
-    /// Hides the keys of those `slots` that belong to another node, and shows those of slots that no longer do.
-    fn hide_foreign_slots(&mut self, slots: &SlotSet) {
-        self.data.lose_slots(slots, &self.cluster.view.foreign_slots());
-    }
-
     pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
@@ -97,7 +98,7 @@ impl Shard {
             self.redirect_blocked(io);
         }
         if !before.has_same_slots(&self.cluster.view) {
-            self.hide_foreign_slots(&before.slots_of_self_or_primary());
+            self.cluster.hide_foreign_slots(&mut self.data, &before.slots_of_self_or_primary());
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });

@@ -254,7 +254,7 @@ impl ClusterPart {
 impl Shard {
     /// Starts removing this shard's keys of these slots.
     pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
-        self.hide_foreign_slots(slots);
+        self.cluster.hide_foreign_slots(&mut self.data, slots);
         let removal = &mut self.cluster.removal;
         let keyspace = self.data.keyspace();
         let added = slots.difference(&removal.pending).intersection(keyspace.slots());

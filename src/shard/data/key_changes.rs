@@ -8,8 +8,9 @@
 use crate::keyspace::{Change, ChangeKind, Changes, EventClass};
 use crate::runtime::{ExecutorId, SocketId};
 use crate::shard::push::pubsub::KeyEvent;
-use crate::shard::push::tracking::Cause;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::push::tracking::{Cause, Tracking};
+use crate::shard::transactions::Transactions;
+use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
 
@@ -17,14 +18,6 @@ use crate::transaction::checkout::CheckOut;
 pub(crate) type Author = (ExecutorId, SocketId);
 
 impl Shard {
-    /// Returns whether any key-change hook is active.
-    pub(in crate::shard) fn has_key_change_hooks(&self) -> bool {
-        !self.transactions.watches().is_empty()
-            || self.tracking.watches_keys()
-            || !self.transactions.waiters().is_empty()
-            || self.env.config.notify_keyspace_events.any()
-    }
-
     /// Processes the recorded changes to this shard's keys. `author` is the client that made them; expiry and eviction
     /// have none.
     #[cold]
@@ -77,6 +70,14 @@ impl Shard {
             }
         }
     }
+}
+
+/// Returns whether any key-change hook is active.
+pub(in crate::shard) fn has_key_change_hooks(env: &Env, transactions: &Transactions, tracking: &Tracking) -> bool {
+    !transactions.watches().is_empty()
+        || tracking.watches_keys()
+        || !transactions.waiters().is_empty()
+        || env.config.notify_keyspace_events.any()
 }
 
 /// Pairs each change record with its cause, which is derived from the event that follows it.

@@ -15,7 +15,7 @@ use super::Data;
 use crate::resp::Args;
 use crate::shard::limits::MAX_OWN_EXPIRIES;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Env, Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
 use crate::transaction::waiters::KeyId;
@@ -104,16 +104,21 @@ impl Data {
             self.own_expiries.unsent.push((name, at_ms));
         });
     }
+
+    /// Sends the recorded deadlines to the shards that own the keys.
+    pub(in crate::shard) fn send_own_expiries(&mut self, env: &Env, io: &mut ShardIo) {
+        for (name, at_ms) in std::mem::take(&mut self.own_expiries.unsent) {
+            let owner = env.slots.shard_of(name.slot);
+            if owner == env.id {
+                self.own_expiries.note(name, at_ms);
+            } else {
+                post_notice(io, owner, Notice::OwnExpiry { name, at_ms });
+            }
+        }
+    }
 }
 
 impl Shard {
-    /// Sends the recorded deadlines to the shards that own the keys.
-    pub(in crate::shard) fn send_own_expiries(&mut self, io: &mut ShardIo) {
-        for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.unsent) {
-            self.notify(io, self.env.slots.shard_of(name.slot), Notice::OwnExpiry { name, at_ms });
-        }
-    }
-
     /// Removes up to `most` expired keys that clients wrote on this writable replica. Returns whether there may be
     /// more.
     pub(super) fn expire_locally_written_keys(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {

@@ -25,6 +25,7 @@ use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Link, Owed, Upstream};
 use crate::shard::limits::{FORWARDING_MS, INPUT_POLL, LINGER_TIMEOUT, SWITCH_NOTICE_MS};
+use crate::shard::push::tracking::{Invalidator, Tracking};
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The event token of the DNS resolver's descriptor.
@@ -198,7 +199,9 @@ impl Shard {
         let Some(socket) = socket else { return };
         self.failover.mark_due(socket);
         let Some((_, received)) = received else { return };
-        let outcome = self.with_connection(socket, |shard, connection| shard.on_replies(connection, received?));
+        let outcome = self.with_connection(socket, |shard, connection| {
+            on_replies(&shard.env, &mut shard.clients, &mut shard.tracking, connection, received?)
+        });
         if let Some(Err(reason)) = outcome {
             let began_ms = self.failover.view.window.began_ms;
             if reason.starts_with('-') && std::mem::replace(&mut self.failover.links.warned_ms, began_ms) != began_ms {
@@ -208,34 +211,40 @@ impl Shard {
             self.close_after_released_output(io, vec![socket]);
         }
     }
+}
 
-    fn on_replies(&mut self, Connection { client, .. }: &mut Connection, data: &[u8]) -> Result<(), String> {
-        let Some(mut upstream) = client.upstream.take() else { return Ok(()) };
-        let owed_before = upstream.owed.len();
-        let bytes = upstream.input.len() + data.len();
-        // The buffer doubles, and is copied to the client's output.
-        if bytes > upstream.input.capacity() && !transit::may_extend_reply(3 * bytes) {
-            client.upstream = Some(upstream);
-            return Err("no memory for a reply".into());
-        }
-        upstream.input.extend_from_slice(data);
-        let outcome = deliver(&mut self.clients, client, &mut upstream);
-        let owed = upstream.owed.len();
-        let is_tracked = upstream.is_tracked;
+fn on_replies(
+    env: &Env,
+    clients: &mut ClientTable,
+    tracking: &mut Tracking,
+    Connection { client, .. }: &mut Connection,
+    data: &[u8],
+) -> Result<(), String> {
+    let Some(mut upstream) = client.upstream.take() else { return Ok(()) };
+    let owed_before = upstream.owed.len();
+    let bytes = upstream.input.len() + data.len();
+    // The buffer doubles, and is copied to the client's output.
+    if bytes > upstream.input.capacity() && !transit::may_extend_reply(3 * bytes) {
         client.upstream = Some(upstream);
-        if owed == owed_before {
-            return outcome;
-        }
-        client.traffic.active_ms = self.env.now.steady_ms;
-        if !is_tracked {
-            // Neither node tracks these reads, so the client must not keep their results.
-            self.invalidator().invalidate_cache_of(client);
-        }
-        self.clients.mark_for_flush(client);
-        if owed == 0 {
-            self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
-            self.clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
-        }
-        outcome
+        return Err("no memory for a reply".into());
     }
+    upstream.input.extend_from_slice(data);
+    let outcome = deliver(clients, client, &mut upstream);
+    let owed = upstream.owed.len();
+    let is_tracked = upstream.is_tracked;
+    client.upstream = Some(upstream);
+    if owed == owed_before {
+        return outcome;
+    }
+    client.traffic.active_ms = env.now.steady_ms;
+    if !is_tracked {
+        // Neither node tracks these reads, so the client must not keep their results.
+        Invalidator { tracking, env, clients }.invalidate_cache_of(client);
+    }
+    clients.mark_for_flush(client);
+    if owed == 0 {
+        clients.resume(&env.commands, client, PauseReason::BLOCKED);
+        clients.resume(&env.commands, client, PauseReason::SUCCESSOR);
+    }
+    outcome
 }

@@ -27,6 +27,7 @@ use std::num::NonZeroU64;
 
 use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
 use super::pipeline::{Request, Step};
+use super::replication::Replication;
 use super::{Env, Shard, ShardIo};
 use crate::commands::Flags;
 use crate::commands::traits::CombinedFlags;
@@ -226,6 +227,24 @@ impl Failover {
             }
         }
     }
+
+    /// Returns which node a client that connects to the ordinary port now has come for.
+    pub(in crate::shard) fn purpose_of_new_client(&self, env: &Env, replication: &Replication) -> Purpose {
+        if env.config.group.is_none() {
+            return Purpose::ThisNode;
+        }
+        let is_settled = self.view.primary.is_some()
+            && env.now.steady_ms >= self.view.changed_ms + STALE_ADDRESS_MS
+            && !self.has_just_handed_over(env);
+        let imports = env.config.imports_from.is_some() && env.config.imports_from == replication.primary;
+        if env.serves_as_primary() {
+            Purpose::Primary
+        } else if is_settled || imports {
+            Purpose::ThisNode
+        } else {
+            Purpose::Unknown
+        }
+    }
 }
 
 /// A session that another member forwards counts too. That member decides when it ends.
@@ -247,25 +266,6 @@ fn is_owed_reply(client: &Client) -> bool {
 }
 
 impl Shard {
-    /// Returns which node a client that connects to the ordinary port now has come for.
-    pub(in crate::shard) fn purpose_of_new_client(&self) -> Purpose {
-        let Shard { env, failover, .. } = self;
-        if env.config.group.is_none() {
-            return Purpose::ThisNode;
-        }
-        let is_settled = failover.view.primary.is_some()
-            && env.now.steady_ms >= failover.view.changed_ms + STALE_ADDRESS_MS
-            && !failover.has_just_handed_over(env);
-        let imports = env.config.imports_from.is_some() && env.config.imports_from == self.replication.primary;
-        if env.serves_as_primary() {
-            Purpose::Primary
-        } else if is_settled || imports {
-            Purpose::ThisNode
-        } else {
-            Purpose::Unknown
-        }
-    }
-
     /// Holds or forwards a command on a group's member, or closes its client. Returns `None` if the usual checks decide.
     pub(in crate::shard) fn lead_to_primary(
         &mut self,
@@ -345,7 +345,7 @@ impl Shard {
                 }
                 shard.failover.end_outdated_session(&shard.env, client);
                 if client.upstream.as_ref().is_some_and(|upstream| upstream.is_ending && upstream.owed.is_empty()) {
-                    shard.end_forwarding(io, client);
+                    shard.failover.end_forwarding(&shard.env, &mut shard.clients, &mut shard.tracking, io, client);
                 }
                 let has_link = shard.failover.advance_link(&shard.env, io, client);
                 !has_link || client.paused_by.has(PauseReason::DISMISSED) && !is_owed_reply(client)

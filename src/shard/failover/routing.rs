@@ -4,16 +4,18 @@
 //! - A command runs here only when no reply of the primary is outstanding, so replies stay in order.
 //! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
-use super::may_reside;
 use super::places::{self, Place, is_scan, parse_cursor};
+use super::{Failover, may_reside};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::{Command, Flags, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
+use crate::session::table::ClientTable;
 use crate::session::upstream::{Owed, Purpose, Upstream};
 use crate::shard::pipeline::Step;
+use crate::shard::push::tracking::{Invalidator, Tracking};
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Mode, Settings};
@@ -168,6 +170,69 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
     push(env, client, id, args, owed);
 }
 
+impl Failover {
+    /// Routes a command of a forwarded client. Returns `None` if it runs here now.
+    #[cold]
+    pub(in crate::shard) fn forward(&mut self, env: &Env, client: &mut Client, args: &Args<'_>) -> Option<Step> {
+        let resolved = env.commands.resolve(args).ok();
+        let is_late = env.now.steady_ms >= self.window_of(env, client).deadline_ms();
+        let only_listens = client.subscribed && client.session.proto == Proto::Resp2;
+        self.end_outdated_session(env, client);
+        let upstream = client.upstream.as_ref()?;
+        let place = match resolved {
+            _ if upstream.is_ending => Place::BetweenLinks,
+            _ if is_late => Place::Nowhere,
+            Some((id, _)) => place_of(env, client, upstream, id, args),
+            // The error must abort the block, but a command that is disabled here must not run there.
+            None if upstream.in_multi => Place::Nowhere,
+            None => Place::Here,
+        };
+        let runs_here = place == Place::Here || only_listens;
+        if place == Place::Nowhere {
+            Some(self.dismiss(client))
+        } else if place == Place::BetweenLinks {
+            client.upstream.as_mut()?.is_ending = true;
+            client.paused_by.add(PauseReason::SUCCESSOR);
+            self.mark_due(client.socket);
+            Some(Step::Wait)
+        } else if upstream.is_full() || runs_here && !upstream.owed.is_empty() {
+            client.paused_by.add(PauseReason::SUCCESSOR);
+            Some(Step::Wait)
+        } else if runs_here {
+            None
+        } else if !client.output.replies.is_empty() {
+            Some(Step::after_earlier_commands(client))
+        } else {
+            let (id, _) = resolved?;
+            push_new(env, client, id, args);
+            client.traffic.last_command = Some(id);
+            client.clear_caching_flag(&env.commands, Some(id));
+            self.mark_due(client.socket);
+            Some(Step::Done)
+        }
+    }
+
+    /// Ends a session that owes no reply, and lets the client continue.
+    pub(super) fn end_forwarding(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        tracking: &mut Tracking,
+        io: &mut ShardIo,
+        client: &mut Client,
+    ) {
+        let upstream = self.links.close(io, client);
+        if upstream.is_some_and(|upstream| upstream.is_tracked) {
+            Invalidator { tracking, env, clients }.invalidate_cache_of(client);
+            clients.mark_for_flush(client);
+        }
+        self.needs_check = true;
+        // WAIT must cover the forwarded writes.
+        client.wrote = true;
+        clients.resume(&env.commands, client, PauseReason::SUCCESSOR);
+    }
+}
+
 impl Shard {
     /// Gives a client a session on the primary, with the block that it has queued. Returns false if the block cannot move.
     pub(super) fn begin_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
@@ -201,81 +266,24 @@ impl Shard {
         self.failover.mark_due(client.socket);
         true
     }
+}
 
-    /// Ends a session that owes no reply, and lets the client continue.
-    pub(super) fn end_forwarding(&mut self, io: &mut ShardIo, client: &mut Client) {
-        let upstream = self.failover.links.close(io, client);
-        if upstream.is_some_and(|upstream| upstream.is_tracked) {
-            self.invalidator().invalidate_cache_of(client);
-            self.clients.mark_for_flush(client);
-        }
-        self.failover.needs_check = true;
-        // WAIT must cover the forwarded writes.
-        client.wrote = true;
-        self.clients.resume(&self.env.commands, client, PauseReason::SUCCESSOR);
+fn place_of(env: &Env, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
+    let command = env.commands.get(id);
+    if is_scan(command) && client.identity.purpose == Purpose::Unknown {
+        return Place::Here;
     }
-
-    fn place_of(&self, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
-        let command = self.env.commands.get(id);
-        if is_scan(command) && client.identity.purpose == Purpose::Unknown {
-            return Place::Here;
-        }
-        let has_unknown_cursor =
-            continued_cursor(command, args).is_some_and(|cursor| !upstream.cursors.contains(&cursor));
-        // A cursor within the reply to EXEC would go unrecorded.
-        if has_unknown_cursor || is_scan(command) && upstream.in_multi {
-            return Place::Nowhere;
-        }
-        let request = || self.env.acl_request(id, args, client.session.database);
-        let is_denied = || client.session.restricted_user().is_some_and(|user| user.check(&request()).is_err());
-        match places::for_client(&self.env, client, id)
-            .unwrap_or_else(|| places::usual(&self.env, id, upstream.in_multi))
-        {
-            Place::Here if upstream.is_tracked && command.name == "caching" => Place::Primary,
-            Place::Nowhere if !upstream.in_multi && is_denied() => Place::Here,
-            Place::BetweenLinks if upstream.has_state() => Place::Nowhere,
-            place => place,
-        }
+    let has_unknown_cursor = continued_cursor(command, args).is_some_and(|cursor| !upstream.cursors.contains(&cursor));
+    // A cursor within the reply to EXEC would go unrecorded.
+    if has_unknown_cursor || is_scan(command) && upstream.in_multi {
+        return Place::Nowhere;
     }
-
-    /// Routes a command of a forwarded client. Returns `None` if it runs here now.
-    #[cold]
-    pub(in crate::shard) fn forward(&mut self, client: &mut Client, args: &Args<'_>) -> Option<Step> {
-        let resolved = self.env.commands.resolve(args).ok();
-        let is_late = self.env.now.steady_ms >= self.failover.window_of(&self.env, client).deadline_ms();
-        let only_listens = client.subscribed && client.session.proto == Proto::Resp2;
-        self.failover.end_outdated_session(&self.env, client);
-        let upstream = client.upstream.as_ref()?;
-        let place = match resolved {
-            _ if upstream.is_ending => Place::BetweenLinks,
-            _ if is_late => Place::Nowhere,
-            Some((id, _)) => self.place_of(client, upstream, id, args),
-            // The error must abort the block, but a command that is disabled here must not run there.
-            None if upstream.in_multi => Place::Nowhere,
-            None => Place::Here,
-        };
-        let runs_here = place == Place::Here || only_listens;
-        if place == Place::Nowhere {
-            Some(self.failover.dismiss(client))
-        } else if place == Place::BetweenLinks {
-            client.upstream.as_mut()?.is_ending = true;
-            client.paused_by.add(PauseReason::SUCCESSOR);
-            self.failover.mark_due(client.socket);
-            Some(Step::Wait)
-        } else if upstream.is_full() || runs_here && !upstream.owed.is_empty() {
-            client.paused_by.add(PauseReason::SUCCESSOR);
-            Some(Step::Wait)
-        } else if runs_here {
-            None
-        } else if !client.output.replies.is_empty() {
-            Some(Step::after_earlier_commands(client))
-        } else {
-            let (id, _) = resolved?;
-            push_new(&self.env, client, id, args);
-            client.traffic.last_command = Some(id);
-            client.clear_caching_flag(&self.env.commands, Some(id));
-            self.failover.mark_due(client.socket);
-            Some(Step::Done)
-        }
+    let request = || env.acl_request(id, args, client.session.database);
+    let is_denied = || client.session.restricted_user().is_some_and(|user| user.check(&request()).is_err());
+    match places::for_client(env, client, id).unwrap_or_else(|| places::usual(env, id, upstream.in_multi)) {
+        Place::Here if upstream.is_tracked && command.name == "caching" => Place::Primary,
+        Place::Nowhere if !upstream.in_multi && is_denied() => Place::Here,
+        Place::BetweenLinks if upstream.has_state() => Place::Nowhere,
+        place => place,
     }
 }

@@ -19,6 +19,7 @@ use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, Input};
+use crate::session::table::ClientTable;
 use crate::shard::data::Data;
 use crate::shard::limits::{RUN_COMMANDS, RUN_INPUT_BYTES, RUN_KEYS};
 use crate::shard::scripts::{first_script_key, is_script, script_keys, shard_of_script};
@@ -116,81 +117,10 @@ impl Shard {
         self.dispatch.borrowing.keeps_script = owner.is_some_and(|owner| owner != self.env.id)
             && self.gates.may_join_run(&self.env, client)
             && self.dispatch.borrowing.should_plan()
-            && self.begins_series_of_scripts(client, args, rest);
+            && self.dispatch.begins_series_of_scripts(&self.env, client, args, rest);
         let step = self.execute(io, client, args, known);
         self.dispatch.borrowing.keeps_script = false;
         step
-    }
-
-    fn begins_series_of_scripts(&mut self, client: &Client, args: &Args<'_>, rest: &[u8]) -> bool {
-        let Some(first) = self.dispatch.request_for_run(&self.env, args, true) else { return false };
-        let key = first_script_key(first.command, args);
-        let mut parser = std::mem::take(&mut self.dispatch.borrowing.parser);
-        let mut upcoming = Upcoming::new(&mut parser, rest, request_limits(&self.env.config, client));
-        let is_on_other_key = |args: Args<'_>| {
-            self.dispatch
-                .request_for_run(&self.env, &args, true)
-                .is_some_and(|next| first_script_key(next.command, &args) != key)
-        };
-        let is_series = (0..MIN_FOLLOWING_SCRIPTS).all(|_| upcoming.next_command().is_some_and(is_on_other_key));
-        self.dispatch.borrowing.parser = parser;
-        is_series
-    }
-
-    /// Adds the remote keys of a client's next commands to `plan`.
-    pub(in crate::shard) fn plan_ahead(
-        &mut self,
-        socket: SocketId,
-        has_scripts: bool,
-        plan: &mut Plan,
-    ) -> PlannedCommands {
-        let planned = self.with_connection(socket, |shard, Connection { input, client }| {
-            if !begins_with_command(input) || !shard.dispatch.borrowing.should_plan() {
-                return PlannedCommands::default();
-            }
-            let limits = request_limits(&shard.env.config, client);
-            let upcoming = Upcoming::new(&mut input.parser, &input.bytes, limits);
-            let planned = shard.plan_commands(upcoming, client.session.database, has_scripts, plan);
-            input.parser.reset();
-            planned
-        });
-        planned.unwrap_or_default()
-    }
-
-    fn plan_commands(
-        &self,
-        mut upcoming: Upcoming<'_>,
-        db: usize,
-        has_scripts: bool,
-        plan: &mut Plan,
-    ) -> PlannedCommands {
-        let mut local_keys = Vec::with_capacity(RUN_COMMANDS);
-        local_keys
-            .extend(plan.keys().map(|key| key.hash).filter(|hash| self.data.keyspace().slots().contains(hash.slot)));
-        let mut planned = 0;
-        let mut keys = plan.key_count();
-        for position in 1..RUN_COMMANDS {
-            let Some(args) = upcoming.next_command() else { break };
-            let Some(request) = self.dispatch.request_for_run(&self.env, &args, has_scripts) else { break };
-            self.data.for_each_key_use(&request, db, |key| {
-                keys += 1;
-                match self.data.keyspace().slots().contains(key.hash.slot) {
-                    _ if keys > RUN_KEYS => {}
-                    true => local_keys.push(key.hash),
-                    false => plan.optional_key(key, position),
-                }
-            });
-            if keys > RUN_KEYS {
-                break;
-            }
-            // Commands that can be sequenced are worth borrowing for only if one that cannot follows them.
-            let has_many_keys = matches!(self.dispatch.route(request.id), Route::Many);
-            if has_scripts || has_many_keys && self.dispatch.split(request.id).is_none() {
-                planned = position;
-            }
-        }
-        plan.drop_keys_after(planned);
-        PlannedCommands { count: planned, db, local_keys }
     }
 
     /// Executes a client's next commands as far as the run `number` has their keys. The client's previous command has
@@ -225,7 +155,8 @@ impl Shard {
         self.transactions.runs.current = None;
         input.parser.reset();
         input.bytes.remove(0..consumed);
-        let nanoseconds = self.charge_turn(client, began, bytes_before, is_heavy);
+        let nanoseconds =
+            self.fairness.charge_turn(&mut self.client_memory, &self.metrics, client, began, bytes_before, is_heavy);
         client.traffic.usage.add(nanoseconds);
     }
 
@@ -276,6 +207,77 @@ impl Dispatch {
         };
         let known = LookaheadHints { command: Some(id), ..LookaheadHints::default() };
         qualifies.then_some(Request { id, command, args, known })
+    }
+
+    fn begins_series_of_scripts(&mut self, env: &Env, client: &Client, args: &Args<'_>, rest: &[u8]) -> bool {
+        let Some(first) = self.request_for_run(env, args, true) else { return false };
+        let key = first_script_key(first.command, args);
+        let mut parser = std::mem::take(&mut self.borrowing.parser);
+        let mut upcoming = Upcoming::new(&mut parser, rest, request_limits(&env.config, client));
+        let is_on_other_key = |args: Args<'_>| {
+            self.request_for_run(env, &args, true).is_some_and(|next| first_script_key(next.command, &args) != key)
+        };
+        let is_series = (0..MIN_FOLLOWING_SCRIPTS).all(|_| upcoming.next_command().is_some_and(is_on_other_key));
+        self.borrowing.parser = parser;
+        is_series
+    }
+
+    fn plan_commands(
+        &self,
+        env: &Env,
+        data: &Data,
+        mut upcoming: Upcoming<'_>,
+        db: usize,
+        has_scripts: bool,
+        plan: &mut Plan,
+    ) -> PlannedCommands {
+        let mut local_keys = Vec::with_capacity(RUN_COMMANDS);
+        local_keys.extend(plan.keys().map(|key| key.hash).filter(|hash| data.keyspace().slots().contains(hash.slot)));
+        let mut planned = 0;
+        let mut keys = plan.key_count();
+        for position in 1..RUN_COMMANDS {
+            let Some(args) = upcoming.next_command() else { break };
+            let Some(request) = self.request_for_run(env, &args, has_scripts) else { break };
+            data.for_each_key_use(&request, db, |key| {
+                keys += 1;
+                match data.keyspace().slots().contains(key.hash.slot) {
+                    _ if keys > RUN_KEYS => {}
+                    true => local_keys.push(key.hash),
+                    false => plan.optional_key(key, position),
+                }
+            });
+            if keys > RUN_KEYS {
+                break;
+            }
+            // Commands that can be sequenced are worth borrowing for only if one that cannot follows them.
+            let has_many_keys = matches!(self.route(request.id), Route::Many);
+            if has_scripts || has_many_keys && self.split(request.id).is_none() {
+                planned = position;
+            }
+        }
+        plan.drop_keys_after(planned);
+        PlannedCommands { count: planned, db, local_keys }
+    }
+
+    /// Adds the remote keys of a client's next commands to `plan`.
+    pub(in crate::shard) fn plan_ahead(
+        &mut self,
+        env: &Env,
+        data: &Data,
+        clients: &mut ClientTable,
+        socket: SocketId,
+        has_scripts: bool,
+        plan: &mut Plan,
+    ) -> PlannedCommands {
+        let Some(Connection { input, client }) = clients.get_mut(socket) else { return PlannedCommands::default() };
+        if !begins_with_command(input) || !self.borrowing.should_plan() {
+            return PlannedCommands::default();
+        }
+        let limits = request_limits(&env.config, client);
+        let upcoming = Upcoming::new(&mut input.parser, &input.bytes, limits);
+        let planned = self.plan_commands(env, data, upcoming, client.session.database, has_scripts, plan);
+        input.parser.reset();
+        planned
     }
 }
 

@@ -24,7 +24,8 @@ use crate::shard::limits::{
     GATHER_HEAVY_CLIENTS, HEAVY_RUNS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS,
 };
 use crate::shard::mesh::batches::Batches;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::transactions::Transactions;
+use crate::shard::{Env, Shard, ShardIo};
 
 /// The number of waiting heavy (low-priority) clients and batches at which they together get as much time as all other
 /// work. Fewer waiters get proportionally less time.
@@ -150,6 +151,14 @@ impl Fairness {
             self.run_queue.retain(|socket| *socket != client.socket);
         }
     }
+
+    /// Returns whether the queued clients wait because of [`HEAVY_RUNS`].
+    #[inline]
+    pub(in crate::shard) fn awaits_heavy_runs(&self, env: &Env, transactions: &Transactions) -> bool {
+        self.runs.min(transactions.runs.count()) >= HEAVY_RUNS
+            && self.has_light_clients(env.now.steady_ms)
+            && clock::ticks() < self.runs_due
+    }
 }
 
 impl Shard {
@@ -183,17 +192,9 @@ impl Shard {
         }
     }
 
-    /// Returns whether the queued clients wait because of [`HEAVY_RUNS`].
-    #[inline]
-    pub(in crate::shard) fn awaits_heavy_runs(&self) -> bool {
-        self.fairness.runs.min(self.transactions.runs.count()) >= HEAVY_RUNS
-            && self.fairness.has_light_clients(self.env.now.steady_ms)
-            && clock::ticks() < self.fairness.runs_due
-    }
-
     fn run_queued_clients(&mut self, io: &mut ShardIo) {
         while self.fairness.has_slice_left()
-            && !self.awaits_heavy_runs()
+            && !self.fairness.awaits_heavy_runs(&self.env, &self.transactions)
             && let Some(&socket) = self.fairness.run_queue.front()
         {
             let began = clock::ticks();

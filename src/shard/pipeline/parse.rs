@@ -3,7 +3,9 @@
 //! Sets the limits `proto-max-bulk-len` and `proto-inline-max-size` for the parser, `resp/parser/mod.rs`.
 
 use super::Step;
+use super::fairness::Fairness;
 use super::lookahead::LookaheadHints;
+use super::metrics::Metrics;
 use crate::base::clock;
 use crate::base::swarm::threshold;
 use crate::commands::Error;
@@ -11,6 +13,7 @@ use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed};
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES, STALLED_INPUT_BYTES};
 use crate::shard::scripts::is_script;
 use crate::shard::{Shard, ShardIo};
@@ -30,6 +33,28 @@ struct Turn {
     enough_bytes: usize,
     /// The end of the client's time slice, in clock ticks. `u64::MAX` for a light client, which has no time limit.
     slice_end: u64,
+}
+
+impl Fairness {
+    /// Charges the tick for a client's commands, given the clock and its buffered output before them. Returns their time.
+    #[inline]
+    pub(super) fn charge_turn(
+        &mut self,
+        client_memory: &mut ClientMemory,
+        metrics: &Metrics,
+        client: &Client,
+        began: u64,
+        bytes_before: usize,
+        is_heavy: bool,
+    ) -> u64 {
+        let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
+        client_memory.tick.note_output(output_bytes);
+        let nanoseconds = metrics.nanoseconds_since(began);
+        if is_heavy {
+            self.charge(nanoseconds);
+        }
+        nanoseconds
+    }
 }
 
 impl Shard {
@@ -131,22 +156,17 @@ impl Shard {
         let turn = Turn { enough_bytes: bytes_before + self.client_memory.turn_bytes(), slice_end };
         let commands_before = client.traffic.commands;
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
-        let nanoseconds = self.charge_turn(&connection.client, began, bytes_before, is_heavy);
+        let nanoseconds = self.fairness.charge_turn(
+            &mut self.client_memory,
+            &self.metrics,
+            &connection.client,
+            began,
+            bytes_before,
+            is_heavy,
+        );
         let traffic = &mut connection.client.traffic;
         traffic.usage.add_turn(nanoseconds, stopped.0, traffic.commands - commands_before);
         stopped
-    }
-
-    /// Charges the tick for a client's commands, given the clock and its buffered output before them. Returns their time.
-    #[inline]
-    pub(super) fn charge_turn(&mut self, client: &Client, began: u64, bytes_before: usize, is_heavy: bool) -> u64 {
-        let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
-        self.client_memory.tick.note_output(output_bytes);
-        let nanoseconds = self.metrics.nanoseconds_since(began);
-        if is_heavy {
-            self.fairness.charge(nanoseconds);
-        }
-        nanoseconds
     }
 
     /// Executes the commands in `bytes` until the client pauses or reaches a limit in `turn`.

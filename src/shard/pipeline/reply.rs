@@ -24,7 +24,7 @@ impl Shard {
         known: LookaheadHints,
     ) -> Step {
         if client.upstream.is_some()
-            && let Some(step) = self.forward(client, args)
+            && let Some(step) = self.failover.forward(&self.env, client, args)
         {
             return step;
         }

@@ -48,7 +48,12 @@ impl Shard {
         client.output.hold |= response.hold;
         self.replication.applier.note_result(client, call.id, response.result);
         if call.visiting {
-            self.invalidate_borrowed(Some((self.env.id, client.socket)));
+            self.tracking.invalidate_borrowed_changes(
+                &self.env,
+                &mut self.data,
+                &mut self.clients,
+                Some((self.env.id, client.socket)),
+            );
         }
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some((self.env.id, client.socket)));

@@ -8,17 +8,50 @@ pub(crate) mod pubsub;
 mod tests;
 pub(crate) mod tracking;
 
-use self::pubsub::Publisher;
-use self::tracking::Invalidator;
+use self::pubsub::{PubSub, Publisher};
+use self::tracking::{Invalidator, Tracking};
+use super::data::Data;
 use super::data::key_changes::Author;
 use super::limits::{TRACKING_EVICTION_BYTES_PER_TICK, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
 use super::pipeline::call::Call;
-use super::{Shard, ShardIo};
+use super::{Env, Shard, ShardIo};
 use crate::pubsub::Audience;
 use crate::resp::Args;
 use crate::runtime::SocketId;
+use crate::session::table::ClientTable;
 use crate::tracking::Reader;
 use crate::transaction::checkout::CheckOut;
+
+impl PubSub {
+    /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the
+    /// client `block_of` has that block's audience.
+    #[inline]
+    pub(super) fn fix_audience_of_script(
+        &mut self,
+        clients: &ClientTable,
+        block_of: Option<SocketId>,
+    ) -> Option<Audience> {
+        let suspended = block_of.and_then(|socket| clients.get(socket)?.block.running.as_ref());
+        self.fix_audience(Some(suspended.map_or(self.audience(), |block| block.audience)))
+    }
+}
+
+impl Tracking {
+    /// Invalidates the borrowed keys that have changed since the last call.
+    #[inline]
+    pub(super) fn invalidate_borrowed_changes(
+        &mut self,
+        env: &Env,
+        data: &mut Data,
+        clients: &mut ClientTable,
+        author: Option<Author>,
+    ) {
+        if let Some(mut changes) = data.take_borrowed_changes() {
+            Invalidator { tracking: self, env, clients }.invalidate_borrowed_in(&mut changes, author);
+            data.borrowed().changes = changes;
+        }
+    }
+}
 
 impl Shard {
     /// Borrows the parts that publishing needs.
@@ -50,14 +83,6 @@ impl Shard {
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
         self.cluster.post_to_bus(&self.env, io);
         self.pubsub.exchange.notify(io);
-    }
-
-    /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the
-    /// client `block_of` has that block's audience.
-    #[inline]
-    pub(super) fn fix_audience_of_script(&mut self, block_of: Option<SocketId>) -> Option<Audience> {
-        let suspended = block_of.and_then(|socket| self.clients.get(socket)?.block.running.as_ref());
-        self.pubsub.fix_audience(Some(suspended.map_or(self.pubsub.audience(), |block| block.audience)))
     }
 
     /// Records that a tracking client has read a command's keys.
@@ -114,14 +139,5 @@ impl Shard {
             self.process_key_changes(io, None);
         }
         self.tracking.lend_readers(checkout);
-    }
-
-    /// Invalidates the borrowed keys that have changed since the last call.
-    #[inline]
-    pub(super) fn invalidate_borrowed(&mut self, author: Option<Author>) {
-        if let Some(mut changes) = self.data.take_borrowed_changes() {
-            self.invalidator().invalidate_borrowed_in(&mut changes, author);
-            self.data.borrowed().changes = changes;
-        }
     }
 }

@@ -28,14 +28,18 @@ use std::sync::atomic::Ordering;
 
 use crate::pubsub::Change;
 use crate::runtime::Core;
+use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::{ask_task, drain_mailboxes, on_all, on_each};
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::tracking::Mode;
 
 /// Makes the first `count` shards live. Afterwards they may get slots and clients.
 pub(super) async fn revive(core: &Rc<Core<Shard>>, count: usize) {
     let add = move |core: Rc<Core<Shard>>| async move {
-        core.with(|shard, io| shard.set_live(io, |id, is_live| is_live || id < count));
+        core.with(|shard, io| {
+            shard.env.set_live(&shard.clients, &mut shard.pubsub, io, |id, is_live| is_live || id < count)
+        });
         // This delivers the announcements. It also completes what this shard sent under its shorter list, such as a
         // FLUSHALL, before a client of a revived shard can observe it.
         drain_mailboxes(&core).await;
@@ -60,7 +64,10 @@ pub(super) async fn retire_unused(core: &Rc<Core<Shard>>) {
     let answers = on_each(core, &unused, |shard, _| shard.prepare_to_retire().then_some(shard.env.id)).await;
     let retiring: Arc<[usize]> = answers.into_iter().flatten().collect();
     if !retiring.is_empty() {
-        on_all(core, move |shard, io| shard.set_live(io, |id, is_live| is_live && !retiring.contains(&id))).await;
+        on_all(core, move |shard, io| {
+            shard.env.set_live(&shard.clients, &mut shard.pubsub, io, |id, is_live| is_live && !retiring.contains(&id))
+        })
+        .await;
     }
 }
 
@@ -75,6 +82,29 @@ pub(in crate::shard) fn changes_of_dormant(env: &Env, live: &[usize]) -> u64 {
     dormant.map(|id| env.shared.of(id).changes.load(Ordering::Relaxed)).sum()
 }
 
+impl Env {
+    /// Replaces the list of live shards. `rule` gets each shard, and whether it is live so far.
+    fn set_live(
+        &mut self,
+        clients: &ClientTable,
+        pubsub: &mut PubSub,
+        io: &mut ShardIo,
+        rule: impl Fn(usize, bool) -> bool,
+    ) {
+        let before = self.live.clone();
+        let was_live = |id: usize| before.binary_search(&id).is_ok();
+        let after: Arc<[usize]> = (0..self.shards()).filter(|id| rule(*id, was_live(*id))).collect();
+        for (change, list, other) in [(Change::Joined, &after, &before), (Change::Left, &before, &after)] {
+            let is_changed = |id: &usize| *id != self.id && other.binary_search(id).is_err();
+            let changed: Vec<usize> = list.iter().copied().filter(is_changed).collect();
+            if !changed.is_empty() {
+                announce_clients(self, clients, pubsub, io, &changed, change);
+            }
+        }
+        self.live = after;
+    }
+}
+
 impl Shard {
     /// Publishes this shard's final change count, and returns whether the work of its former clients has ended.
     fn prepare_to_retire(&self) -> bool {
@@ -86,33 +116,25 @@ impl Shard {
             && self.scripts.is_idle()
             && !self.client_memory.has_credit_work()
     }
+}
 
-    /// Replaces the list of live shards. `rule` gets each shard, and whether it is live so far.
-    fn set_live(&mut self, io: &mut ShardIo, rule: impl Fn(usize, bool) -> bool) {
-        let before = self.env.live.clone();
-        let was_live = |id: usize| before.binary_search(&id).is_ok();
-        let after: Arc<[usize]> = (0..self.env.shards()).filter(|id| rule(*id, was_live(*id))).collect();
-        for (change, list, other) in [(Change::Joined, &after, &before), (Change::Left, &before, &after)] {
-            let is_changed = |id: &usize| *id != self.env.id && other.binary_search(id).is_err();
-            let changed: Vec<usize> = list.iter().copied().filter(is_changed).collect();
-            if !changed.is_empty() {
-                self.announce_clients(io, &changed, change);
-            }
-        }
-        self.env.live = after;
-    }
-
-    /// Announces or withdraws the subscriptions and `BCAST` prefixes of this shard's clients.
-    fn announce_clients(&mut self, io: &mut ShardIo, to: &[usize], change: Change) {
-        let mut post = |notice: &dyn Fn() -> Notice| to.iter().for_each(|id| post_notice(io, *id, notice()));
-        self.pubsub.announce_all(&self.env, to, change);
-        for client in self.clients.iter().map(|connection| &connection.client) {
-            if let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) {
-                post(&|| match change {
-                    Change::Joined => Notice::TracksPrefixes(client.socket, settings.clone()),
-                    Change::Left => Notice::UntracksPrefixes(client.socket, settings.clone()),
-                });
-            }
+/// Announces or withdraws the subscriptions and `BCAST` prefixes of this shard's clients.
+fn announce_clients(
+    env: &Env,
+    clients: &ClientTable,
+    pubsub: &mut PubSub,
+    io: &mut ShardIo,
+    to: &[usize],
+    change: Change,
+) {
+    let mut post = |notice: &dyn Fn() -> Notice| to.iter().for_each(|id| post_notice(io, *id, notice()));
+    pubsub.announce_all(env, to, change);
+    for client in clients.iter().map(|connection| &connection.client) {
+        if let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) {
+            post(&|| match change {
+                Change::Joined => Notice::TracksPrefixes(client.socket, settings.clone()),
+                Change::Left => Notice::UntracksPrefixes(client.socket, settings.clone()),
+            });
         }
     }
 }

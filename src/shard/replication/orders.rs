@@ -180,7 +180,7 @@ impl Shard {
                 let used = self.data.used_slots();
                 send_to_control(io, ControlRequest::Cluster(ClusterControl::UsedSlots(used)));
             }
-            Order::Migration(order) => self.on_migration_order(order),
+            Order::Migration(order) => self.cluster.on_migration_order(&self.env, &mut self.data, &self.pauses, order),
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
                 send_to_control(io, ControlRequest::Cluster(ClusterControl::TopologyApplied));

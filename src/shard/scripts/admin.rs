@@ -58,7 +58,7 @@ impl Shard {
             _ => self.answer(client, id, args, |shard, client, out| {
                 shard.env.check_quorum()?;
                 let outcome = shard.scripts.engine.function_command(args, &mut Writer::new(out, client.session.proto));
-                client.output.hold |= shard.hold_for_libraries();
+                client.output.hold |= shard.data.hold_for_libraries(&shard.env, &shard.transactions);
                 outcome
             }),
         }

@@ -172,7 +172,9 @@ impl Shard {
                 publish_later(self.gates, &mut self.data, &mut self.pubsub, footprint, kind, call);
                 Ok(count_call(&mut self.metrics, id))
             }
-            Handler::Server(Server::Scan) => Ok(self.run_scan_call(invocation, footprint, id, call)),
+            Handler::Server(Server::Scan) => {
+                Ok(run_scan_call(&self.env, &mut self.data, &mut self.metrics, invocation, footprint, id, call))
+            }
             Handler::Server(Server::Time) => {
                 server::write_time(
                     &mut Writer::new(call.reply, call.proto),
@@ -225,30 +227,6 @@ impl Shard {
         response.nanoseconds
     }
 
-    fn run_scan_call(
-        &mut self,
-        invocation: &Invocation,
-        footprint: &mut Footprint,
-        id: CommandId,
-        call: &mut ScriptCall<'_>,
-    ) -> u64 {
-        let mut database = server::HeldDatabase {
-            slots: &self.env.slots,
-            data: &mut self.data,
-            loans: &mut footprint.loans,
-            db: footprint.database,
-            now_ms: self.env.listing_ms(invocation.origin.routing),
-        };
-        let error = match database.scan(&call.args, &mut Writer::new(call.reply, call.proto)) {
-            Ok(()) if call.reply.len() as u64 > self.env.config.script_max_memory => REPLY_TOO_LARGE,
-            Ok(()) => return count_call(&mut self.metrics, id),
-            Err(error) => error,
-        };
-        let nanoseconds = fail_call(&mut self.metrics, call, &error);
-        self.metrics.stats.record_call(id.index(), nanoseconds, CallResult::Failed);
-        nanoseconds
-    }
-
     /// Runs a command that needs only a session, such as PING or SELECT.
     fn run_session_call(
         &mut self,
@@ -269,6 +247,32 @@ impl Shard {
         self.scripts.client = Some(client);
         if overflowed { fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE) } else { self.metrics.lap() }
     }
+}
+
+fn run_scan_call(
+    env: &Env,
+    data: &mut Data,
+    metrics: &mut Metrics,
+    invocation: &Invocation,
+    footprint: &mut Footprint,
+    id: CommandId,
+    call: &mut ScriptCall<'_>,
+) -> u64 {
+    let mut database = server::HeldDatabase {
+        slots: &env.slots,
+        data,
+        loans: &mut footprint.loans,
+        db: footprint.database,
+        now_ms: env.listing_ms(invocation.origin.routing),
+    };
+    let error = match database.scan(&call.args, &mut Writer::new(call.reply, call.proto)) {
+        Ok(()) if call.reply.len() as u64 > env.config.script_max_memory => REPLY_TOO_LARGE,
+        Ok(()) => return count_call(metrics, id),
+        Err(error) => error,
+    };
+    let nanoseconds = fail_call(metrics, call, &error);
+    metrics.stats.record_call(id.index(), nanoseconds, CallResult::Failed);
+    nanoseconds
 }
 
 /// Runs PUBLISH or SPUBLISH, deferring the message until the script has ended.

@@ -45,19 +45,21 @@ pub(super) use invocation::{first_script_key, is_script, script_keys, shard_of_s
 pub(super) use long::{LongScripts, check_no_busy_locks};
 pub(super) use suspended::Job;
 
+use super::data::Data;
 use super::mesh::backpressure;
 use super::mesh::batches::{BatchFill, Batches};
+use super::pipeline::admission::Gates;
 use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
-use super::transactions::Work;
 use super::transactions::loans::TableId;
+use super::transactions::{Transactions, Work};
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler, Server};
 use crate::config::Config;
-use crate::observe::stats::CallResult;
+use crate::observe::stats::{CallResult, Counters};
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::ExecutorId;
 use crate::script::{Engine, Libraries, Registry, Run};
@@ -272,7 +274,7 @@ impl Shard {
         let run = self.transactions.runs.current;
         let stays = in_block || run.is_some() || self.dispatch.borrowing.keeps_script;
         if !stays && let Some(shard) = shard_of_script(&self.env, id, args).filter(|shard| *shard != self.env.id) {
-            return self.send_script(io, client, shard, id, args);
+            return send_script(&mut self.batches, &mut self.metrics.stats.counters, io, client, shard, id, args);
         }
         let user = client.session.restricted_user().cloned();
         let caller = Caller { client_shard: self.env.id, origin: client.origin(), user, in_block };
@@ -301,7 +303,7 @@ impl Shard {
         let mut response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
         self.client_memory.note_reply(&mut self.gates, id, response.reply_bytes as usize);
-        self.hold_function_reply(id, &mut response);
+        hold_function_reply(&self.env, &self.gates, &mut self.data, &self.transactions, id, &mut response);
         client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
@@ -312,30 +314,6 @@ impl Shard {
     fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
         let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
         self.join_run(io, Some(client.socket), plan, Work::Script(job));
-    }
-
-    /// Sends a script to the shard that owns its declared keys. It shares a batch with other clients' commands, unless
-    /// its user is restricted.
-    fn send_script(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        shard: ExecutorId,
-        id: CommandId,
-        args: &Args<'_>,
-    ) {
-        let counters = &mut self.metrics.stats.counters;
-        counters.remote_commands_sent += 1;
-        if let Some(user) = client.session.restricted_user().map(|user| user.name().into()) {
-            let mut batch = await_script(&mut self.batches, client, shard, id, args);
-            batch.user = Some(user);
-            return io.post(shard, Message::Requests(batch));
-        }
-        client.paused_by.add(PauseReason::BARRIER);
-        let origin = client.origin();
-        if self.batches.gather_from(shard, client, origin, id, args, None) == BatchFill::Full {
-            self.batches.post(counters, io, shard);
-        }
     }
 
     /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys. Returns
@@ -486,19 +464,50 @@ impl Shard {
         }
         let mut response = ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, out);
         self.client_memory.note_reply(&mut self.gates, request.command, response.reply_bytes as usize);
-        self.hold_function_reply(request.command, &mut response);
+        hold_function_reply(&self.env, &self.gates, &mut self.data, &self.transactions, request.command, &mut response);
         response
     }
+}
 
-    /// Makes the reply to FCALL wait for changes to the libraries, which it reveals even if the function is missing.
-    #[inline]
-    fn hold_function_reply(&mut self, id: CommandId, response: &mut Response) {
-        if self.gates.holds_replies
-            && response.result != CallResult::Rejected
-            && matches!(self.env.commands.get(id).handler, Handler::Server(Server::Fcall))
-        {
-            response.hold |= self.hold_for_libraries();
-        }
+/// Makes the reply to FCALL wait for changes to the libraries, which it reveals even if the function is missing.
+#[inline]
+fn hold_function_reply(
+    env: &Env,
+    gates: &Gates,
+    data: &mut Data,
+    transactions: &Transactions,
+    id: CommandId,
+    response: &mut Response,
+) {
+    if gates.holds_replies
+        && response.result != CallResult::Rejected
+        && matches!(env.commands.get(id).handler, Handler::Server(Server::Fcall))
+    {
+        response.hold |= data.hold_for_libraries(env, transactions);
+    }
+}
+
+/// Sends a script to the shard that owns its declared keys. It shares a batch with other clients' commands, unless
+/// its user is restricted.
+fn send_script(
+    batches: &mut Batches,
+    counters: &mut Counters,
+    io: &mut ShardIo,
+    client: &mut Client,
+    shard: ExecutorId,
+    id: CommandId,
+    args: &Args<'_>,
+) {
+    counters.remote_commands_sent += 1;
+    if let Some(user) = client.session.restricted_user().map(|user| user.name().into()) {
+        let mut batch = await_script(batches, client, shard, id, args);
+        batch.user = Some(user);
+        return io.post(shard, Message::Requests(batch));
+    }
+    client.paused_by.add(PauseReason::BARRIER);
+    let origin = client.origin();
+    if batches.gather_from(shard, client, origin, id, args, None) == BatchFill::Full {
+        batches.post(counters, io, shard);
     }
 }
 

@@ -24,6 +24,7 @@ use crate::session::batch::Response;
 use crate::session::client::{Client, PauseReason};
 use crate::session::credit::ReplyCredit;
 use crate::session::hold::Hold;
+use crate::session::table::ClientTable;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
 use crate::shard::pipeline::call::Call;
@@ -115,14 +116,6 @@ impl Shard {
         let is_deferred = result.result == CallResult::Ok;
         output.copies.extend(is_deferred.then(|| self.data.keyspace_mut().copy_key(call.database, hash, args.get(1))));
         Some(FragmentResult { is_deferred, ..result })
-    }
-
-    /// Returns whether a deferred read can run, or has lost its client.
-    pub(in crate::shard) fn is_deferred_read_due(&self) -> bool {
-        let is_due = |queue: &Queue| {
-            self.clients.get(queue.socket).is_none_or(|client| self.client_memory.is_due(&self.env, client, queue))
-        };
-        self.sequenced.deferred.queues.iter().any(is_due)
     }
 
     /// Runs deferred reads for one time slice. Their clients take turns.
@@ -219,5 +212,17 @@ impl Sequenced {
     #[inline]
     pub(in crate::shard) fn has_deferred_reads(&self) -> bool {
         !self.deferred.queues.is_empty()
+    }
+
+    /// Returns whether a deferred read can run, or has lost its client.
+    pub(in crate::shard) fn is_deferred_read_due(
+        &self,
+        env: &Env,
+        clients: &ClientTable,
+        client_memory: &ClientMemory,
+    ) -> bool {
+        let is_due =
+            |queue: &Queue| clients.get(queue.socket).is_none_or(|client| client_memory.is_due(env, client, queue));
+        self.deferred.queues.iter().any(is_due)
     }
 }

@@ -336,7 +336,7 @@ impl Shard {
         }
         for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
             self.metrics.record(request.command, response);
-            self.note_remote_reply(request.command, response);
+            self.client_memory.note_remote_reply(&mut self.gates, &self.dispatch, request.command, response);
         }
         if unit.kind == UnitKind::Block {
             let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();

@@ -13,6 +13,7 @@ use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::shard::data::Data;
 use crate::shard::limits::KEEP_BUFFER_BYTES;
+use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::call::Call;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::monitor::monitor_line;
@@ -71,7 +72,7 @@ impl Shard {
         }
         // The first owner counts the blocks, or the tail if there is no owner.
         if stretch.owners().next() == owner {
-            self.count_blocks(stretch.blocks);
+            self.metrics.count_blocks(&self.dispatch, stretch.blocks);
         }
         if self.gates.memory_limit {
             // Nothing is evicted within a block. One call evicts a bounded number of keys, so each command gets its own.
@@ -82,13 +83,6 @@ impl Shard {
         }
         if self.gates.monitors {
             self.show_to_monitors(io, stretch, all_steps);
-        }
-    }
-
-    /// Counts the MULTI and EXEC of the primary's blocks that are applied without these two commands.
-    pub(in crate::shard) fn count_blocks(&mut self, blocks: u64) {
-        for id in [self.dispatch.multi_id, self.dispatch.exec_id] {
-            self.metrics.stats.record_untimed_calls(id.index(), blocks);
         }
     }
 
@@ -194,6 +188,13 @@ impl Metrics {
         self.stats.record_call(step.command.index(), nanoseconds, result);
         if self.slots.is_enabled() {
             self.count_applied_for_slot(env, step.command, args, nanoseconds);
+        }
+    }
+
+    /// Counts the MULTI and EXEC of the primary's blocks that are applied without these two commands.
+    pub(in crate::shard) fn count_blocks(&mut self, dispatch: &Dispatch, blocks: u64) {
+        for id in [dispatch.multi_id, dispatch.exec_id] {
+            self.stats.record_untimed_calls(id.index(), blocks);
         }
     }
 }

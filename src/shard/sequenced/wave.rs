@@ -28,11 +28,13 @@ use super::steps::Share;
 use super::stretch::{StepKind, Stretch};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
-use crate::keyspace::{Hasher, KeyHash};
+use crate::keyspace::{Hasher, KeyHash, Keyspace};
+use crate::observe::stats::Counters;
 use crate::runtime::{Core, ExecutorId};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::WAVE_RETRY;
 use crate::shard::orders::Order;
+use crate::shard::replication::Replication;
 use crate::shard::transactions::Work;
 use crate::shard::{Env, Message, Shard, ShardIo, Shared, send_to_control};
 use crate::transaction::checkout::{Plan, for_each_lock};
@@ -189,10 +191,20 @@ impl Wave {
             while core.with(|shard, _| self.meets(Refusal::AllWrites, &shard.env.shared)) {
                 core.tasks.sleep(WAVE_RETRY).await;
             }
-            let fetch = self.has_tail().then(|| core.with(|shard, io| shard.plan_tail(io, &self)));
+            let fetch = self.has_tail().then(|| {
+                core.with(|shard, io| self.plan_tail(&shard.env, shard.data.keyspace(), &mut shard.replication, io))
+            });
             let mut transaction = None;
             if fetch.is_some() || self.owners.iter().any(|owner| !self.keys(owner).is_empty()) {
-                let locks = core.with(|shard, io| shard.plan_wave_locks(io, &self, fetch.as_ref()));
+                let locks = core.with(|shard, io| {
+                    self.plan_locks(
+                        &shard.env,
+                        &mut shard.replication,
+                        &mut shard.metrics.stats.counters,
+                        io,
+                        fetch.as_ref(),
+                    )
+                });
                 let Some(number) = check_out(&core, locks).await else { return };
                 transaction = Some(number);
             }
@@ -212,6 +224,36 @@ impl Wave {
         if self.state.fetch_or(APPLIED, AcqRel) & AWAITED != 0 {
             send_to_control(io, ControlRequest::WaveApplied);
         }
+    }
+
+    /// Plans to borrow the keys of a wave's tail, under the wave's locks.
+    fn plan_tail(&self, env: &Env, keyspace: &Keyspace, replication: &mut Replication, io: &mut ShardIo) -> Plan {
+        let mut plan = Plan::new(&env.slots, replication.applier.socket(io));
+        for stretch in &self.stretches {
+            for step in stretch.tail() {
+                let command = env.commands.get(step.command);
+                plan.command(keyspace, command, &stretch.args(step), step.database.into());
+            }
+        }
+        plan.mark_locked();
+        plan
+    }
+
+    fn plan_locks(
+        &self,
+        env: &Env,
+        replication: &mut Replication,
+        counters: &mut Counters,
+        io: &mut ShardIo,
+        tail: Option<&Plan>,
+    ) -> Plan {
+        let mut plan = Plan::new(&env.slots, replication.applier.socket(io));
+        self.owners.iter().flat_map(|owner| self.keys(owner)).for_each(|(key, mode)| plan.lock_in_mode(*key, *mode));
+        if let Some(tail) = tail {
+            tail.keys().for_each(|key| plan.lock(key.hash));
+        }
+        counters.bundles_diverted += 1;
+        plan
     }
 }
 
@@ -248,29 +290,6 @@ impl KeyFinder {
 }
 
 impl Shard {
-    /// Plans to borrow the keys of a wave's tail, under the wave's locks.
-    fn plan_tail(&mut self, io: &mut ShardIo, wave: &Wave) -> Plan {
-        let mut plan = Plan::new(&self.env.slots, self.replication.applier.socket(io));
-        for stretch in &wave.stretches {
-            for step in stretch.tail() {
-                let command = self.env.commands.get(step.command);
-                plan.command(self.data.keyspace(), command, &stretch.args(step), step.database.into());
-            }
-        }
-        plan.mark_locked();
-        plan
-    }
-
-    fn plan_wave_locks(&mut self, io: &mut ShardIo, wave: &Wave, tail: Option<&Plan>) -> Plan {
-        let mut plan = Plan::new(&self.env.slots, self.replication.applier.socket(io));
-        wave.owners.iter().flat_map(|owner| wave.keys(owner)).for_each(|(key, mode)| plan.lock_in_mode(*key, *mode));
-        if let Some(tail) = tail {
-            tail.keys().for_each(|key| plan.lock(key.hash));
-        }
-        self.metrics.stats.counters.bundles_diverted += 1;
-        plan
-    }
-
     fn place_locked_wave(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
         let shared = &self.env.shared;
         wave.offer(shared, transaction).placement.take_place(false, &shared.sequencer, &shared.tickets);

@@ -18,6 +18,7 @@ use crate::session::hold::Hold;
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::rebalance::dormancy::changes_of_dormant;
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
@@ -30,12 +31,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const KEYS_PER_STEP: usize = 1024;
 
 impl Shard {
-    /// Returns whether a command may read all of this shard's keys now, without a task and its lock.
-    pub(super) fn may_read_keyspace(&self, client: &Client) -> bool {
-        !self.gates.locks && !client.session.modes.in_block && !self.data.in_script()
-    }
-
-    /// Runs a read that [`Shard::may_read_keyspace`] has allowed. Its reply passes the reply gate.
+    /// Runs a read that [`may_read_keyspace`] has allowed. Its reply passes the reply gate.
     pub(super) fn read_keyspace(
         &mut self,
         io: &mut ShardIo,
@@ -61,7 +57,7 @@ impl Shard {
     }
 
     pub(super) fn dbsize_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        if !(self.env.slots.owns_all_slots(self.env.id) && self.may_read_keyspace(client)) {
+        if !(self.env.slots.owns_all_slots(self.env.id) && may_read_keyspace(&self.gates, &self.data, client)) {
             return self.start_call(client, id, args, dbsize);
         }
         let database = client.session.database;
@@ -69,7 +65,7 @@ impl Shard {
     }
 
     pub(super) fn random_key_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        if !(self.env.slots.owns_all_slots(self.env.id) && self.may_read_keyspace(client)) {
+        if !(self.env.slots.owns_all_slots(self.env.id) && may_read_keyspace(&self.gates, &self.data, client)) {
             return self.start_call(client, id, args, random_key);
         }
         let database = client.session.database;
@@ -79,6 +75,11 @@ impl Shard {
             None => out.null(),
         });
     }
+}
+
+/// Returns whether a command may read all of this shard's keys now, without a task and its lock.
+pub(super) fn may_read_keyspace(gates: &Gates, data: &Data, client: &Client) -> bool {
+    !gates.locks && !client.session.modes.in_block && !data.in_script()
 }
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::keys::may_read_keyspace;
 use crate::base::clock::Now;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
@@ -16,7 +17,8 @@ use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::glob;
@@ -139,7 +141,7 @@ pub(super) fn parse(args: &Args<'_>) -> Result<(u64, ScanOptions), Error> {
 impl Shard {
     /// Answers SCAN from this shard's keys, or starts its task.
     pub(super) fn scan_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let Some((part, options)) = self.local_page(client, args) else {
+        let Some((part, options)) = local_page(&self.env, &self.gates, &self.data, client, args) else {
             return self.start_call(client, id, args, scan);
         };
         let now = Now { unix_ms: self.env.listing_ms(client.routing), ..self.env.now };
@@ -150,18 +152,24 @@ impl Shard {
             });
         });
     }
+}
 
-    /// Returns the requested page if this shard can scan all of it now.
-    fn local_page(&self, client: &Client, args: &Args<'_>) -> Option<(PagePart, ScanOptions)> {
-        let (cursor, options) = parse(args).ok()?;
-        let (owner, end) = self.env.slots.run_from(slot_at(cursor));
-        let database = client.session.database;
-        let count = options.count;
-        let is_local = owner == self.env.id
-            && self.may_read_keyspace(client)
-            && (end == SLOTS || self.data.keyspace().surely_fills_page(database, cursor, end, count));
-        is_local.then_some((PagePart { database, cursor, end, count }, options))
-    }
+/// Returns the requested page if this shard can scan all of it now.
+fn local_page(
+    env: &Env,
+    gates: &Gates,
+    data: &Data,
+    client: &Client,
+    args: &Args<'_>,
+) -> Option<(PagePart, ScanOptions)> {
+    let (cursor, options) = parse(args).ok()?;
+    let (owner, end) = env.slots.run_from(slot_at(cursor));
+    let database = client.session.database;
+    let count = options.count;
+    let is_local = owner == env.id
+        && may_read_keyspace(gates, data, client)
+        && (end == SLOTS || data.keyspace().surely_fills_page(database, cursor, end, count));
+    is_local.then_some((PagePart { database, cursor, end, count }, options))
 }
 
 /// Runs SCAN as a task.

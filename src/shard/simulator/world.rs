@@ -196,7 +196,8 @@ impl World {
     /// Runs a tick up to its last message. Returns whether the shard had messages or runnable clients.
     pub(super) fn begin_tick(&self, core: usize, mut most: impl FnMut() -> usize) -> bool {
         self.with(core, |shard, io| {
-            let mut moved = shard.clients.has_runnable() || shard.is_deferred_read_due();
+            let mut moved = shard.clients.has_runnable()
+                || shard.sequenced.is_deferred_read_due(&shard.env, &shard.clients, &shard.client_memory);
             shard.resume_waiting(io);
             for from in (0..io.shards()).chain([CONTROL]).filter(|from| *from != core) {
                 for _ in 0..most() {

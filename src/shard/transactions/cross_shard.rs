@@ -15,7 +15,11 @@ use crate::net;
 use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::{Message, Notice, Route, Shard, ShardIo};
+use crate::session::table::ClientTable;
+use crate::shard::data::Data;
+use crate::shard::data::key_changes::has_key_change_hooks;
+use crate::shard::push::tracking::{Invalidator, Tracking};
+use crate::shard::{Env, Message, Notice, Route, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, KeyUse, Parts, Plan};
 use crate::transaction::coordinator::Action;
 use crate::transaction::locks::{Claims, Ticket};
@@ -104,21 +108,9 @@ impl Shard {
         self.execute_actions(io, number, actions);
     }
 
-    /// Moves the change records of borrowed keys into their transaction, so that they return to the keys' owners. Must
-    /// be called before another transaction runs, which can happen while a MULTI block waits for a task.
-    pub(super) fn collect_changes(&mut self, number: usize) {
-        let Some(mut changes) = self.data.take_borrowed_changes() else { return };
-        let author = self.transactions.in_progress.author(&self.env, number);
-        self.invalidator().invalidate_borrowed_in(&mut changes, author);
-        for (change, key) in changes.iter() {
-            self.transactions.in_progress.note_for_owner(&self.env, number, change, key);
-        }
-        self.data.borrowed().changes.recycle(changes);
-    }
-
     /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
-        self.collect_changes(number);
+        self.transactions.collect_changes(&self.env, &mut self.data, &mut self.clients, &mut self.tracking, number);
         if !self.transactions.keep_for_run(number) {
             self.return_keys(io, number);
         }
@@ -141,7 +133,7 @@ impl Shard {
         let Some(work) = self.transactions.in_progress.take_work(number) else {
             unreachable!("a transaction runs once")
         };
-        self.on_run_granted(number);
+        self.transactions.on_run_granted(self.data.keyspace(), &mut self.metrics, number);
         self.run_work(io, number, work, broken);
     }
 
@@ -224,7 +216,7 @@ impl Shard {
     /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(self.data.keyspace_mut(), self.env.now);
-        checkout.has_hooks = self.has_key_change_hooks();
+        checkout.has_hooks = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
         checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
         if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);
@@ -398,5 +390,24 @@ impl Shard {
 impl Transactions {
     fn may_wake_client(&self, key: KeyUse<'_>) -> bool {
         key.changes && self.waiters.key(KeyId::new(key.db, key.hash)).is_some()
+    }
+
+    /// Moves the change records of borrowed keys into their transaction, so that they return to the keys' owners. Must
+    /// be called before another transaction runs, which can happen while a MULTI block waits for a task.
+    pub(super) fn collect_changes(
+        &mut self,
+        env: &Env,
+        data: &mut Data,
+        clients: &mut ClientTable,
+        tracking: &mut Tracking,
+        number: usize,
+    ) {
+        let Some(mut changes) = data.take_borrowed_changes() else { return };
+        let author = self.in_progress.author(env, number);
+        Invalidator { tracking, env, clients }.invalidate_borrowed_in(&mut changes, author);
+        for (change, key) in changes.iter() {
+            self.in_progress.note_for_owner(env, number, change, key);
+        }
+        data.borrowed().changes.recycle(changes);
     }
 }

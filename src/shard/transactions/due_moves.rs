@@ -19,14 +19,15 @@ use hashbrown::HashSet;
 use super::Transactions;
 use crate::base::swarm::rare_path;
 use crate::commands::{Command, Handler, Server};
-use crate::keyspace::{ChangeKind, Hasher, KeyHash};
+use crate::keyspace::{ChangeKind, Hasher, KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::multi::Needs;
+use crate::session::table::ClientTable;
 use crate::shard::clients::pauses::Pauses;
-use crate::shard::pipeline::Request;
-use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
+use crate::shard::pipeline::{Dispatch, Request};
+use crate::shard::{Env, Notice, ShardIo, post_notice};
 use crate::transaction::blocked_moves::Period;
 use crate::transaction::checkout::{CheckOut, for_each_claim};
 use crate::transaction::waiters::KeyId;
@@ -55,6 +56,23 @@ impl DueMoves {
     pub(super) fn on_check_in(&mut self, checkout: &CheckOut) {
         self.holds += u32::from(checkout.has_due_move);
     }
+
+    fn resume_clients(&mut self, env: &Env, clients: &mut ClientTable, pauses: &Pauses) {
+        // Set the flag first: either this shard sees the period's end, or the shard that ends it sees the flag.
+        let awaits_moves = &env.shared.of(env.id).awaits_moves;
+        awaits_moves.store(true, SeqCst);
+        let current = pauses.period_to_await(env);
+        let delayed = &mut self.delayed;
+        for (socket, _) in delayed.extract_if(.., |(_, period)| Some(*period) != current) {
+            if let Some(connection) = clients.get_mut(socket) {
+                connection.client.has_awaited_moves = true;
+                clients.resume_socket(&env.commands, socket, PauseReason::DUE_MOVES);
+            }
+        }
+        if delayed.is_empty() {
+            awaits_moves.store(false, SeqCst);
+        }
+    }
 }
 
 /// Returns whether a change to a key may wake a blocked move.
@@ -75,68 +93,22 @@ pub(super) fn keys_of_move(hasher: &Hasher, blocked: &Blocked) -> Option<[KeyHas
     Some([blocked.keys.start, blocked.extra_key?].map(|at| hasher.hash(blocked.args.args().get(at))))
 }
 
-impl Shard {
-    /// Pauses a client if its command must wait for due moves, and returns whether it did.
-    #[cold]
-    pub(in crate::shard) fn delay_for_due_moves(&mut self, client: &mut Client, request: &Request<'_>) -> bool {
-        rare_path!("a command meets a woken move");
-        if take(&mut client.has_awaited_moves) || client.session.modes.from_primary {
-            return false;
+fn may_observe_move(
+    env: &Env,
+    dispatch: &Dispatch,
+    keyspace: &Keyspace,
+    client: &Client,
+    request: &Request<'_>,
+) -> bool {
+    let hasher = keyspace.hasher();
+    match client.block.queued.as_ref().map(|multi| &multi.batch) {
+        None => may_use_key_of_move(env, hasher, request.command, request.args),
+        Some(batch) if request.id == dispatch.exec_id => {
+            let mut commands = batch.requests.iter().map(|each| (env.commands.get(each.command), batch.args(each)));
+            !client.block.watched.is_empty()
+                || commands.any(|(command, args)| may_use_key_of_move(env, hasher, command, &args))
         }
-        let Some(period) = self.pauses.period_to_await(&self.env).filter(|_| self.may_observe_move(client, request))
-        else {
-            return false;
-        };
-        if client.output.replies.is_empty() {
-            client.paused_by.add(PauseReason::DUE_MOVES);
-            self.transactions.due_moves.delayed.push((client.socket, period));
-        } else {
-            // An earlier command may be a push that runs only after this period.
-            client.paused_by.add(PauseReason::BARRIER);
-        }
-        true
-    }
-
-    fn may_observe_move(&self, client: &Client, request: &Request<'_>) -> bool {
-        let env = &self.env;
-        let hasher = self.data.keyspace().hasher();
-        match client.block.queued.as_ref().map(|multi| &multi.batch) {
-            None => may_use_key_of_move(env, hasher, request.command, request.args),
-            Some(batch) if request.id == self.dispatch.exec_id => {
-                let mut commands = batch.requests.iter().map(|each| (env.commands.get(each.command), batch.args(each)));
-                !client.block.watched.is_empty()
-                    || commands.any(|(command, args)| may_use_key_of_move(env, hasher, command, &args))
-            }
-            Some(_) => false,
-        }
-    }
-
-    /// Releases this shard's holds if its due moves have run, and resumes the clients whose period has ended.
-    #[inline]
-    pub(in crate::shard) fn finish_due_moves(&mut self, io: &mut ShardIo) {
-        if self.transactions.due_moves.holds > 0 {
-            self.transactions.release_holds(&self.env, io);
-        }
-        if !self.transactions.due_moves.delayed.is_empty() {
-            self.resume_after_moves();
-        }
-    }
-
-    fn resume_after_moves(&mut self) {
-        // Set the flag first: either this shard sees the period's end, or the shard that ends it sees the flag.
-        let awaits_moves = &self.env.shared.of(self.env.id).awaits_moves;
-        awaits_moves.store(true, SeqCst);
-        let current = self.pauses.period_to_await(&self.env);
-        let delayed = &mut self.transactions.due_moves.delayed;
-        for (socket, _) in delayed.extract_if(.., |(_, period)| Some(*period) != current) {
-            if let Some(connection) = self.clients.get_mut(socket) {
-                connection.client.has_awaited_moves = true;
-                self.clients.resume_socket(&self.env.commands, socket, PauseReason::DUE_MOVES);
-            }
-        }
-        if delayed.is_empty() {
-            awaits_moves.store(false, SeqCst);
-        }
+        Some(_) => false,
     }
 }
 
@@ -157,6 +129,53 @@ impl Transactions {
                     post_notice(io, shard, Notice::MovesServed);
                 }
             }
+        }
+    }
+
+    /// Pauses a client if its command must wait for due moves, and returns whether it did.
+    #[cold]
+    pub(in crate::shard) fn delay_for_due_moves(
+        &mut self,
+        env: &Env,
+        dispatch: &Dispatch,
+        keyspace: &Keyspace,
+        pauses: &Pauses,
+        client: &mut Client,
+        request: &Request<'_>,
+    ) -> bool {
+        rare_path!("a command meets a woken move");
+        if take(&mut client.has_awaited_moves) || client.session.modes.from_primary {
+            return false;
+        }
+        let Some(period) =
+            pauses.period_to_await(env).filter(|_| may_observe_move(env, dispatch, keyspace, client, request))
+        else {
+            return false;
+        };
+        if client.output.replies.is_empty() {
+            client.paused_by.add(PauseReason::DUE_MOVES);
+            self.due_moves.delayed.push((client.socket, period));
+        } else {
+            // An earlier command may be a push that runs only after this period.
+            client.paused_by.add(PauseReason::BARRIER);
+        }
+        true
+    }
+
+    /// Releases this shard's holds if its due moves have run, and resumes the clients whose period has ended.
+    #[inline]
+    pub(in crate::shard) fn finish_due_moves(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        pauses: &Pauses,
+        io: &mut ShardIo,
+    ) {
+        if self.due_moves.holds > 0 {
+            self.release_holds(env, io);
+        }
+        if !self.due_moves.delayed.is_empty() {
+            self.due_moves.resume_clients(env, clients, pauses);
         }
     }
 }

@@ -11,36 +11,13 @@ use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::multi::{Multi, Needs, Running};
 use crate::shard::data::Data;
 use crate::shard::data::eviction::{Demand, wait_within_block};
+use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::call::Route;
 use crate::shard::{Env, Shard};
 use crate::slots::slot_of;
 use crate::transaction::checkout::for_each_claim;
 
 impl Shard {
-    /// Returns whether a block on this shard's keys may use up the room. Each new value is made of what the block's keys
-    /// hold and its commands add.
-    pub(super) fn may_use_up_room(&mut self, block: &Batch) -> bool {
-        let mut source_bytes = block.held_bytes();
-        let mut new_values = 0;
-        let mut add = |bytes: usize| source_bytes = source_bytes.saturating_add(bytes);
-        for request in &block.requests {
-            let command = self.env.commands.get(request.command);
-            let args = block.args(request);
-            // A command with one key makes no copy of it.
-            if !matches!(self.dispatch.route(request.command), Route::One(_)) {
-                for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
-                    add(self.data.keyspace().bytes_of_key(database, key).unwrap_or(usize::MAX));
-                });
-            }
-            match command.growth {
-                Growth::Padded(length) => add(length(&args)),
-                Growth::NewValue => new_values += 1,
-                Growth::Carried | Growth::Appended | Growth::Unknown => {}
-            }
-        }
-        source_bytes.saturating_mul(new_values) >= self.data.growth_allowance(&self.env)
-    }
-
     /// Returns whether the block's next command has no room yet. A task then continues the block.
     #[cold]
     pub(super) fn pauses_for_room(&mut self, client: &mut Client, running: &mut Running) -> bool {
@@ -102,5 +79,29 @@ impl Data {
         multi.new_values += usize::from(matches!(command.growth, Growth::NewValue));
         let expected = self.expected_growth(env, command.growth, args);
         multi.growth_bytes = multi.growth_bytes.saturating_add(expected);
+    }
+
+    /// Returns whether a block on this shard's keys may use up the room. Each new value is made of what the block's keys
+    /// hold and its commands add.
+    pub(super) fn may_use_up_room(&mut self, env: &Env, dispatch: &Dispatch, block: &Batch) -> bool {
+        let mut source_bytes = block.held_bytes();
+        let mut new_values = 0;
+        let mut add = |bytes: usize| source_bytes = source_bytes.saturating_add(bytes);
+        for request in &block.requests {
+            let command = env.commands.get(request.command);
+            let args = block.args(request);
+            // A command with one key makes no copy of it.
+            if !matches!(dispatch.route(request.command), Route::One(_)) {
+                for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
+                    add(self.keyspace().bytes_of_key(database, key).unwrap_or(usize::MAX));
+                });
+            }
+            match command.growth {
+                Growth::Padded(length) => add(length(&args)),
+                Growth::NewValue => new_values += 1,
+                Growth::Carried | Growth::Appended | Growth::Unknown => {}
+            }
+        }
+        source_bytes.saturating_mul(new_values) >= self.growth_allowance(env)
     }
 }

@@ -18,6 +18,7 @@ use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::ask;
+use crate::shard::push::tracking::Tracking;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::tracking;
 use crate::transaction::checkout::CheckOut;
@@ -116,23 +117,23 @@ impl Loans {
             hold_until_check_in(env, checkout);
         }
     }
-}
 
-impl Shard {
     /// Sends all borrowed tables back to their owners.
     #[inline]
-    pub(in crate::shard) fn return_tables(&mut self, io: &mut ShardIo, loans: &mut Loans) {
-        if loans.is_empty() {
+    pub(in crate::shard) fn return_tables(&mut self, data: &mut Data, tracking: &mut Tracking, io: &mut ShardIo) {
+        if self.is_empty() {
             return;
         }
-        self.data.absorb_borrowed_stats();
-        for (owner, loan) in std::mem::take(loans).by_owner.into_iter().enumerate() {
+        data.absorb_borrowed_stats();
+        for (owner, loan) in std::mem::take(self).by_owner.into_iter().enumerate() {
             let Some(loan) = loan else { continue };
-            let readers = self.tracking.return_table(owner);
+            let readers = tracking.return_table(owner);
             io.post(owner, Message::Question(Box::new(move |shard, io| shard.take_back_tables(io, loan, readers))));
         }
     }
+}
 
+impl Shard {
     // The owner's side
 
     fn lend_table(&mut self, io: &mut ShardIo, db: usize) -> (LentTable, Option<Box<tracking::Table>>) {

@@ -197,7 +197,8 @@ impl Shard {
         let is_locked = self.gates.locks
             && !is_block_free(&self.env, self.data.keyspace().hasher(), &self.transactions.locks, client, &watched);
         let Some(running) = &mut client.block.running else { return };
-        running.may_outgrow = running.may_outgrow && (is_locked || self.may_use_up_room(&running.batch));
+        running.may_outgrow =
+            running.may_outgrow && (is_locked || self.data.may_use_up_room(&self.env, &self.dispatch, &running.batch));
         if is_locked || running.may_outgrow {
             return self.start_block_transaction(io, client, watched, needs);
         }
@@ -367,7 +368,7 @@ impl Shard {
         // Skip this if the MULTI block fetches keys as it runs. Each fetch is its own transaction, which collects the
         // changes to its keys.
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
-            self.collect_changes(number);
+            self.transactions.collect_changes(&self.env, &mut self.data, &mut self.clients, &mut self.tracking, number);
         }
         if let Some(messages) = self.pubsub.take_deferred(client) {
             running.deferred_pushes.append(&messages);
@@ -452,7 +453,7 @@ impl Shard {
         let socket = first.origin.socket;
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             self.metrics.record(request.command, response);
-            self.note_remote_reply(request.command, response);
+            self.client_memory.note_remote_reply(&mut self.gates, &self.dispatch, request.command, response);
         }
         self.metrics.stats.record_call(
             self.dispatch.exec_id.index(),

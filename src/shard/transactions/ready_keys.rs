@@ -179,7 +179,12 @@ impl Shard {
         self.serve_waiter(io, serving.turn);
         readers.into_iter().for_each(|reader| self.serve_waiter(io, reader));
         if !visitors.is_empty() {
-            self.invalidate_borrowed(Some((here, serving.turn.waiter.socket)));
+            self.tracking.invalidate_borrowed_changes(
+                &self.env,
+                &mut self.data,
+                &mut self.clients,
+                Some((here, serving.turn.waiter.socket)),
+            );
             visitors.iter_mut().for_each(|checkout| self.tracking.return_readers(checkout));
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.reclaim_entries(borrowed));

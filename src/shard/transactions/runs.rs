@@ -22,11 +22,13 @@ use super::in_progress::Work;
 use super::read_ahead::ReadAhead;
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
+use crate::keyspace::Keyspace;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::borrowing::PlannedCommands;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::{KeyUse, Plan};
 
@@ -127,6 +129,19 @@ impl Runs {
     pub(super) fn on_done(&mut self, queue: u64) {
         self.unserved.push_back(queue);
     }
+
+    /// Requests the remote keys that `scripts` of the first client, and then the queued ones, will probably use.
+    fn add_predicted_keys(&mut self, keyspace: &Keyspace, queue: u64, scripts: usize, plan: &mut Plan) {
+        let Runs { queues, read_ahead, .. } = self;
+        let scripts = (scripts + queues.get(&queue).map_or(0, Queue::len)).min(threshold!(RUN_COMMANDS));
+        read_ahead.predict(queue, scripts, |db, name| {
+            rare_path!("a run borrows predicted keys");
+            let hash = keyspace.hasher().hash(name);
+            if !keyspace.slots().contains(hash.slot) {
+                plan.optional_key(KeyUse { db, hash, name, changes: true }, RUN_COMMANDS);
+            }
+        });
+    }
 }
 
 impl Shard {
@@ -181,27 +196,17 @@ impl Shard {
     fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
         let client = first.client;
         let has_scripts = first.work.is_script();
-        let planned = client.map(|client| self.plan_ahead(client, has_scripts, &mut first.plan)).unwrap_or_default();
+        let planned = client
+            .map(|client| {
+                self.dispatch.plan_ahead(&self.env, &self.data, &mut self.clients, client, has_scripts, &mut first.plan)
+            })
+            .unwrap_or_default();
         if has_scripts {
-            self.add_predicted_keys(queue, 1 + planned.count, &mut first.plan);
+            self.transactions.runs.add_predicted_keys(self.data.keyspace(), queue, 1 + planned.count, &mut first.plan);
         }
         let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
         let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
         self.transactions.in_progress.set_run(number, run);
-    }
-
-    /// Requests the remote keys that `scripts` of the first client, and then the queued ones, will probably use.
-    fn add_predicted_keys(&mut self, queue: u64, scripts: usize, plan: &mut Plan) {
-        let Runs { queues, read_ahead, .. } = &mut self.transactions.runs;
-        let keyspace = self.data.keyspace();
-        let scripts = (scripts + queues.get(&queue).map_or(0, Queue::len)).min(threshold!(RUN_COMMANDS));
-        read_ahead.predict(queue, scripts, |db, name| {
-            rare_path!("a run borrows predicted keys");
-            let hash = keyspace.hasher().hash(name);
-            if !keyspace.slots().contains(hash.slot) {
-                plan.optional_key(KeyUse { db, hash, name, changes: true }, RUN_COMMANDS);
-            }
-        });
     }
 
     /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
@@ -209,26 +214,17 @@ impl Shard {
         self.begin_if_connected(io, plan.into_parts(), work)
     }
 
-    /// Starts the time limit of a run that has received its keys.
-    pub(super) fn on_run_granted(&mut self, number: usize) {
-        let has_blocked_clients = self.transactions.in_progress.has_blocked_clients(number);
-        if let Some(run) = self.transactions.in_progress.run(number).filter(|_| !has_blocked_clients) {
-            run.planned.prefetch(self.data.keyspace());
-            self.metrics.begin_command();
-            run.deadline = self.metrics.ticks_from_command(RUN_NS);
-        }
-    }
-
     /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
     fn continue_run(&mut self, io: &mut ShardIo, number: usize) {
         if let Some(client) = self.transactions.run_of(number).client {
             self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
         }
-        self.collect_changes(number);
+        self.transactions.collect_changes(&self.env, &mut self.data, &mut self.clients, &mut self.tracking, number);
         if self.transactions.run_of(number).is_in_use {
             return;
         }
-        if let Some(Waiting { client, work, .. }) = self.take_next_in_queue(number) {
+        if let Some(Waiting { client, work, .. }) = self.transactions.take_next_in_queue(&self.env, &self.gates, number)
+        {
             let run = self.transactions.run_of(number);
             run.client = client;
             run.commands += 1;
@@ -245,17 +241,6 @@ impl Shard {
             self.transactions.in_progress.mark_parts_unchanged(number);
         }
         self.return_keys(io, number);
-    }
-
-    fn take_next_in_queue(&mut self, number: usize) -> Option<Waiting> {
-        let Run { queue, has_scripts, .. } = *self.transactions.run_of(number);
-        let next = self.transactions.runs.queues.get(&queue)?.first.as_ref()?;
-        // Different keys may have the same fingerprint.
-        let fits = next.work.is_script() == has_scripts
-            && next.plan.keys().all(|key| self.transactions.in_progress.run_holds(&self.env, number, key))
-            && self.gates.allows_runs(&self.env)
-            && self.transactions.run_of(number).has_room(clock::ticks());
-        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop()
     }
 }
 
@@ -310,6 +295,27 @@ impl Transactions {
             Some(run) => run,
             None => unreachable!("transaction {number} is not a run"),
         }
+    }
+
+    /// Starts the time limit of a run that has received its keys.
+    pub(super) fn on_run_granted(&mut self, keyspace: &Keyspace, metrics: &mut Metrics, number: usize) {
+        let has_blocked_clients = self.in_progress.has_blocked_clients(number);
+        if let Some(run) = self.in_progress.run(number).filter(|_| !has_blocked_clients) {
+            run.planned.prefetch(keyspace);
+            metrics.begin_command();
+            run.deadline = metrics.ticks_from_command(RUN_NS);
+        }
+    }
+
+    fn take_next_in_queue(&mut self, env: &Env, gates: &Gates, number: usize) -> Option<Waiting> {
+        let Run { queue, has_scripts, .. } = *self.run_of(number);
+        let next = self.runs.queues.get(&queue)?.first.as_ref()?;
+        // Different keys may have the same fingerprint.
+        let fits = next.work.is_script() == has_scripts
+            && next.plan.keys().all(|key| self.in_progress.run_holds(env, number, key))
+            && gates.allows_runs(env)
+            && self.run_of(number).has_room(clock::ticks());
+        self.runs.queues.get_mut(&queue).filter(|_| fits)?.pop()
     }
 }
 

@@ -230,7 +230,19 @@ pub(crate) struct Evictor<'a> {
     counters: &'a mut Counters,
 }
 
-impl Evictor<'_> {
+impl<'a> Evictor<'a> {
+    #[inline]
+    pub(in crate::shard) fn new(
+        env: &'a Env,
+        data: &'a mut Data,
+        gates: &'a mut Gates,
+        transactions: &'a Transactions,
+        pauses: &'a Pauses,
+        counters: &'a mut Counters,
+    ) -> Evictor<'a> {
+        Evictor { env, data, gates, transactions, pauses, counters }
+    }
+
     /// Evicts to make room for a command, or refuses it. Only called while `maxmemory` is set.
     ///
     /// The command is refused only if memory is still above the limit and no shard has anything to evict.
@@ -595,13 +607,7 @@ impl Shard {
     /// Returns an [`Evictor`] that borrows the parts of the shard needed for eviction.
     #[inline]
     pub(in crate::shard) fn evictor(&mut self) -> Evictor<'_> {
-        Evictor {
-            env: &self.env,
-            data: &mut self.data,
-            gates: &mut self.gates,
-            transactions: &self.transactions,
-            pauses: &self.pauses,
-            counters: &mut self.metrics.stats.counters,
-        }
+        let Shard { env, data, gates, transactions, pauses, metrics, .. } = self;
+        Evictor::new(env, data, gates, transactions, pauses, &mut metrics.stats.counters)
     }
 }

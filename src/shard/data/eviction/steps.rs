@@ -157,7 +157,9 @@ impl Shard {
         }
         self.evictor().end_tick(io);
         if self.data.eviction.waiting.any() {
-            self.resume_writes_with_room(io);
+            let Shard { env, data, gates, transactions, pauses, metrics, clients, .. } = self;
+            let mut evictor = Evictor::new(env, data, gates, transactions, pauses, &mut metrics.stats.counters);
+            evictor.resume_writes_with_room(clients, io);
         }
         if self.data.eviction.waiting.any() {
             self.data.eviction.step_at_ms.get_or_insert(self.env.now.steady_ms + WAITING_RETRY_MS);

@@ -14,6 +14,7 @@ use crate::base::swarm::rare_path;
 use crate::commands::room;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
+use crate::session::table::ClientTable;
 use crate::shard::limits::BLOCK_EVICTION_STALL;
 use crate::shard::orders::Order;
 use crate::shard::{Message, Shard, ShardIo};
@@ -110,16 +111,14 @@ impl Evictor<'_> {
             }
         }
     }
-}
 
-impl Shard {
-    pub(super) fn resume_writes_with_room(&mut self, io: &mut ShardIo) {
-        let data = self.evictor().update_fullness();
+    pub(super) fn resume_writes_with_room(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+        let data = self.update_fullness();
         let eviction = &mut self.data.eviction;
         let is_full = self.gates.full;
         let mut awaited = 0;
         let mut fits = |demand| {
-            let admitting = eviction.budget.admitting_bytes(level(&self.env), demand);
+            let admitting = eviction.budget.admitting_bytes(level(self.env), demand);
             let fits = !is_full || data <= admitting;
             if fits {
                 io.tick_again()
@@ -131,9 +130,9 @@ impl Shard {
         eviction.waiting.held.take_if(|demand| fits(*demand));
         self.gates.lacks_room = eviction.waiting.held.is_some();
         for (socket, _) in eviction.waiting.clients.extract_if(.., |(_, demand)| fits(*demand)) {
-            self.clients.resume_socket(&self.env.commands, socket, PauseReason::MEMORY);
+            clients.resume_socket(&self.env.commands, socket, PauseReason::MEMORY);
         }
-        own_report(&self.env).awaited_bytes.store(awaited, Relaxed);
+        own_report(self.env).awaited_bytes.store(awaited, Relaxed);
     }
 }
 

@@ -21,6 +21,7 @@ mod recent_writes;
 
 use std::mem::{replace, take};
 
+use super::Data;
 use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
@@ -28,6 +29,7 @@ use crate::session::hold::{Hold, Release, UnloggedWrite, Withheld};
 use crate::session::table::ClientTable;
 use crate::shard::limits::SPARE_WITHHELD;
 use crate::shard::orders::Order;
+use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo};
 
 #[derive(Default)]
@@ -180,6 +182,23 @@ fn release_parts(env: &Env, clients: &mut ClientTable, withheld: &mut Withheld) 
     false
 }
 
+impl Data {
+    /// Returns what a reply that depends on the function libraries must wait for. All shards see a change to them at
+    /// once, but the change has the whole-node lock, whose return counts as a write to any key.
+    pub(in crate::shard) fn hold_for_libraries(&mut self, env: &Env, transactions: &Transactions) -> Hold {
+        let reply_gate = &mut self.reply_gate;
+        if !reply_gate.is_on {
+            Hold::NONE
+        } else if transactions.lock_table().is_shard_exclusive() {
+            Hold::UNLOGGED
+        } else if reply_gate.recent.includes_any_key(env) {
+            Hold::WRITES
+        } else {
+            Hold::LEASE
+        }
+    }
+}
+
 impl Shard {
     /// Schedules the clients whose output may leave, after progress.
     pub(in crate::shard) fn on_gate_progress(&mut self) {
@@ -203,21 +222,6 @@ impl Shard {
             } else {
                 io.post(shard, Message::order(Order::RepliesMayLeave));
             }
-        }
-    }
-
-    /// Returns what a reply that depends on the function libraries must wait for. All shards see a change to them at
-    /// once, but the change has the whole-node lock, whose return counts as a write to any key.
-    pub(in crate::shard) fn hold_for_libraries(&mut self) -> Hold {
-        let reply_gate = &mut self.data.reply_gate;
-        if !reply_gate.is_on {
-            Hold::NONE
-        } else if self.transactions.lock_table().is_shard_exclusive() {
-            Hold::UNLOGGED
-        } else if reply_gate.recent.includes_any_key(&self.env) {
-            Hold::WRITES
-        } else {
-            Hold::LEASE
         }
     }
 }

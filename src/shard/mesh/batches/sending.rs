@@ -2,15 +2,42 @@
 //! keys from other shards, or runs on another shard, which returns the reply in a batch.
 
 use crate::base::swarm::rare_path;
+use crate::keyspace::Keyspace;
+use crate::observe::stats::Counters;
 use crate::resp::{Args, Mark};
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::pipeline::Step;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
-use crate::shard::transactions::Waiter;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::transactions::{Locks, Waiter};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
+
+impl Locks {
+    /// Makes a batch wait for the locks on all its keys.
+    #[cold]
+    pub(in crate::shard) fn queue_batch(
+        &mut self,
+        env: &Env,
+        gates: &mut Gates,
+        keyspace: &Keyspace,
+        counters: &mut Counters,
+        from: usize,
+        batch: Box<Batch>,
+    ) {
+        let mut claims = Claims::new();
+        for request in &batch.requests {
+            let command = env.commands.get(request.command);
+            for_each_lock(command, &batch.args(request), keyspace.hasher(), |key, mode| claims.add(key, mode));
+        }
+        for watched in batch.block.iter().flat_map(|block| &block.watched) {
+            claims.add(lock_key(watched.hash), Mode::Shared);
+        }
+        self.acquire(gates, counters, &claims, Waiter::Commands { from, batch });
+    }
+}
 
 impl Shard {
     /// Runs a command with keys on several shards: sequences it, or else locks the keys and borrows them from their
@@ -59,29 +86,15 @@ impl Shard {
         let sequence = client.output.replies.wait(self.env.id, client.output.muted);
         let batch = self.batches.batch_of(client, call, sequence, args);
         client.output.replies.add_request_bytes(batch.held_bytes());
-        self.defer(self.env.id, batch);
-        client.pause_if_too_much_in_flight();
-    }
-
-    /// Makes a batch wait for the locks on all its keys.
-    #[cold]
-    pub(in crate::shard) fn defer(&mut self, from: usize, batch: Box<Batch>) {
-        let mut claims = Claims::new();
-        for request in &batch.requests {
-            let command = self.env.commands.get(request.command);
-            for_each_lock(command, &batch.args(request), self.data.keyspace().hasher(), |key, mode| {
-                claims.add(key, mode)
-            });
-        }
-        for watched in batch.block.iter().flat_map(|block| &block.watched) {
-            claims.add(lock_key(watched.hash), Mode::Shared);
-        }
-        self.transactions.locks.acquire(
+        self.transactions.locks.queue_batch(
+            &self.env,
             &mut self.gates,
+            self.data.keyspace(),
             &mut self.metrics.stats.counters,
-            &claims,
-            Waiter::Commands { from, batch },
+            self.env.id,
+            batch,
         );
+        client.pause_if_too_much_in_flight();
     }
 
     /// Passes another shard's replies to the clients that wait for them.

@@ -2,6 +2,7 @@
 
 use hashbrown::HashSet;
 
+use super::Batches;
 use crate::base::swarm::{rare_path, threshold};
 use crate::commands::Flags;
 use crate::journal::log::LogBlock;
@@ -9,6 +10,7 @@ use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::{Args, Out};
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::batch::{Batch, Request, Response};
+use crate::shard::clients::memory::ClientMemory;
 use crate::shard::data::eviction::Demand;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
 use crate::shard::mesh::backpressure;
@@ -19,6 +21,25 @@ use crate::shard::scripts::{RemoteScript, first_script_key, is_script};
 use crate::shard::{Env, Message, Notice, Shard, ShardIo, post_notice};
 use crate::slots;
 use crate::tracking::Reader;
+
+impl Batches {
+    /// Returns the credit that the client of another shard must take before its command runs here, if any.
+    fn credit_for_request(
+        &self,
+        env: &Env,
+        keyspace: &Keyspace,
+        client_memory: &ClientMemory,
+        from: usize,
+        request: &Request,
+        args: &Args<'_>,
+    ) -> Option<usize> {
+        let Request { origin, command, .. } = *request;
+        if origin.has_credit || origin.from_primary || self.unread.contains((from, origin.socket)) {
+            return None;
+        }
+        client_memory.credit_to_run(env, keyspace, command, origin.database.into(), args)
+    }
+}
 
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
@@ -145,7 +166,14 @@ impl Shard {
             return self.transactions.postpone_batch(from, batch);
         }
         if self.gates.locks {
-            return self.defer(from, batch);
+            return self.transactions.locks.queue_batch(
+                &self.env,
+                &mut self.gates,
+                self.data.keyspace(),
+                &mut self.metrics.stats.counters,
+                from,
+                batch,
+            );
         }
         self.run_batch(io, from, &mut batch);
         self.answer_batch(io, from, batch);
@@ -194,7 +222,14 @@ impl Shard {
             } else if is_late {
                 return None;
             } else if shard.gates.large_replies
-                && let Some(bytes) = shard.credit_for_request(from, request, args)
+                && let Some(bytes) = shard.batches.credit_for_request(
+                    &shard.env,
+                    shard.data.keyspace(),
+                    &shard.client_memory,
+                    from,
+                    request,
+                    args,
+                )
             {
                 rare_path!("a remote reply waits for credit");
                 shard.batches.unread.hold_for_credit(from, request, args, user.clone());
@@ -218,15 +253,6 @@ impl Shard {
         is_done
     }
 
-    /// Returns the credit that the client of another shard must take before its command runs here, if any.
-    fn credit_for_request(&self, from: usize, request: &Request, args: &Args<'_>) -> Option<usize> {
-        let Request { origin, command, .. } = *request;
-        if origin.has_credit || origin.from_primary || self.batches.unread.contains((from, origin.socket)) {
-            return None;
-        }
-        self.client_memory.credit_to_run(&self.env, self.data.keyspace(), command, origin.database.into(), args)
-    }
-
     /// Defers a command if its client is not reading replies, a client pause applies to it, or its keys are locked. Any
     /// of these may have begun since the previous command. Returns whether the command was deferred.
     #[inline]
@@ -247,7 +273,14 @@ impl Shard {
         if pauses {
             self.transactions.postpone_batch(from, waiting);
         } else {
-            self.defer(from, waiting);
+            self.transactions.locks.queue_batch(
+                &self.env,
+                &mut self.gates,
+                self.data.keyspace(),
+                &mut self.metrics.stats.counters,
+                from,
+                waiting,
+            );
         }
         true
     }

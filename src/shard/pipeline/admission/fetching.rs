@@ -25,6 +25,7 @@ use crate::resp::parser::Parser;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::credit::ReplyCredit;
+use crate::session::table::ClientTable;
 use crate::shard::data::fetching::warm_keys;
 use crate::shard::mesh::tasks::ask_task;
 use crate::shard::pipeline::Request;
@@ -79,6 +80,41 @@ impl Probes {
         self.count += 1;
         self.count <= PROBES_PER_SECOND
     }
+
+    /// Pauses a client if its request may need cold values, and returns whether it did.
+    #[inline(never)]
+    pub(super) fn waits_for_fetch(
+        &mut self,
+        env: &Env,
+        keyspace: &Keyspace,
+        client: &mut Client,
+        request: &Request<'_>,
+    ) -> bool {
+        if client.fetched_commands > 0 {
+            client.fetched_commands -= 1;
+            return false;
+        }
+        // A request that has waited for credit has had its fetch before.
+        if client.session.modes.from_primary || client.credit.reply == ReplyCredit::Granted {
+            return false;
+        }
+        let mut has_cold_key = false;
+        let mut remote_keys = 0;
+        for_each_key_of_request(env, keyspace, client, request, |db, hash| {
+            remote_keys += usize::from(!keyspace.slots().contains(hash.slot));
+            has_cold_key = has_cold_key || keyspace.has_cold_value(db, hash);
+        });
+        if !has_cold_key && !self.should_ask(env, remote_keys) {
+            return false;
+        }
+        let Some((core, tasks)) = env.executor() else { return false };
+        rare_path!("a request waits for a fetch");
+        let mut wanted = WantedKeys::default();
+        for_each_key_of_request(env, keyspace, client, request, |db, hash| wanted.add(env, db, hash));
+        client.paused_by.add(PauseReason::FETCH);
+        tasks.spawn(fetch_and_resume(core, client.socket, wanted));
+        true
+    }
 }
 
 /// The keys of one fetch, each with its database.
@@ -96,44 +132,17 @@ impl WantedKeys {
             self.by_owner.entry(env.slots.shard_of(hash.slot)).or_default().push((db, hash));
         }
     }
-}
-
-impl Shard {
-    /// Pauses a client if its request may need cold values, and returns whether it did.
-    #[inline(never)]
-    pub(super) fn waits_for_fetch(&mut self, client: &mut Client, request: &Request<'_>) -> bool {
-        if client.fetched_commands > 0 {
-            client.fetched_commands -= 1;
-            return false;
-        }
-        // A request that has waited for credit has had its fetch before.
-        if client.session.modes.from_primary || client.credit.reply == ReplyCredit::Granted {
-            return false;
-        }
-        let keyspace = self.data.keyspace();
-        let mut has_cold_key = false;
-        let mut remote_keys = 0;
-        for_each_key_of_request(&self.env, keyspace, client, request, |db, hash| {
-            remote_keys += usize::from(!keyspace.slots().contains(hash.slot));
-            has_cold_key = has_cold_key || keyspace.has_cold_value(db, hash);
-        });
-        if !has_cold_key && !self.dispatch.probes.should_ask(&self.env, remote_keys) {
-            return false;
-        }
-        let Some((core, tasks)) = self.env.executor() else { return false };
-        rare_path!("a request waits for a fetch");
-        let mut wanted = WantedKeys::default();
-        for_each_key_of_request(&self.env, keyspace, client, request, |db, hash| wanted.add(&self.env, db, hash));
-        client.paused_by.add(PauseReason::FETCH);
-        tasks.spawn(fetch_and_resume(core, client.socket, wanted));
-        true
-    }
 
     /// Adds the keys of the commands after a client's waiting one. Returns the number of commands, including the
     /// waiting one, or `None` if the client has gone.
-    fn add_keys_of_pipeline(&mut self, socket: SocketId, wanted: &mut WantedKeys) -> Option<u8> {
-        let env = &self.env;
-        let Connection { input, client } = self.clients.get_mut(socket)?;
+    fn add_keys_of_pipeline(
+        &mut self,
+        env: &Env,
+        keyspace: &Keyspace,
+        clients: &mut ClientTable,
+        socket: SocketId,
+    ) -> Option<u8> {
+        let Connection { input, client } = clients.get_mut(socket)?;
         let db = client.block.queued.as_ref().map_or(client.session.database, |multi| multi.database);
         let bytes: &[u8] = &input.bytes;
         let rest = bytes.get(input.parsed.unwrap_or(0)..).unwrap_or_default();
@@ -145,7 +154,7 @@ impl Shard {
             let Some(args) = upcoming.next_command() else { break };
             let command = env.commands.lookup(&args).map(|id| env.commands.get(id));
             let Some(command) = command.filter(|it| it.accepts(&args) && may_share_fetch(it)) else { break };
-            for_each_key_of_command(self.data.keyspace(), command, &args, |hash| wanted.add(env, db, hash));
+            for_each_key_of_command(keyspace, command, &args, |hash| self.add(env, db, hash));
             commands += 1;
         }
         Some(commands)
@@ -153,7 +162,11 @@ impl Shard {
 }
 
 async fn fetch_and_resume(core: Rc<Core<Shard>>, socket: SocketId, mut wanted: WantedKeys) {
-    let Some(commands) = core.with(|shard, _| shard.add_keys_of_pipeline(socket, &mut wanted)) else { return };
+    let Some(commands) = core
+        .with(|shard, _| wanted.add_keys_of_pipeline(&shard.env, shard.data.keyspace(), &mut shard.clients, socket))
+    else {
+        return;
+    };
     let mut is_complete = wanted.count <= MAX_FETCHED_KEYS;
     let mut answers = Vec::new();
     for (owner, keys) in wanted.by_owner {

@@ -4,6 +4,7 @@
 use crate::base::write_waits::WaitReason;
 use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
+use crate::shard::data::key_changes::has_key_change_hooks;
 use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
@@ -87,7 +88,7 @@ impl Shard {
         };
         self.data.reply_gate_mut().is_on = self.gates.holds_replies;
         self.data.limit_growth(if self.gates.memory_limit { self.env.config.maxmemory } else { 0 });
-        let watches = self.has_key_change_hooks();
+        let watches = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
         let changes = &mut self.data.keyspace_mut().changes;
         changes.set_recording(watches);
         changes.details = self.env.config.notify_keyspace_events.details();

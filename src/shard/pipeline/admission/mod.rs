@@ -69,7 +69,7 @@ use crate::commands::{Command, Error, Flags, Group, Handler, Outcome, Server};
 use crate::observe::monitor;
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::clients::reserve::is_link_command;
+use crate::shard::clients::reserve::{is_link_command, refuse_reserved};
 use crate::shard::data::eviction::Demand;
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use crate::shard::role::Role;
@@ -96,7 +96,7 @@ impl Shard {
         let (id, command) = match resolved {
             Ok(resolved) => resolved,
             Err(_) if client.session.is_reserved() => {
-                self.refuse_reserved(client);
+                refuse_reserved(&mut self.clients, &mut self.metrics.stats, client);
                 return Step::Done;
             }
             Err(error) => {
@@ -117,7 +117,14 @@ impl Shard {
         };
         let request = &Request { id, command, args, known };
         if self.env.shared.blocked_moves.period().is_some() | client.has_awaited_moves
-            && self.delay_for_due_moves(client, request)
+            && self.transactions.delay_for_due_moves(
+                &self.env,
+                &self.dispatch,
+                self.data.keyspace(),
+                &self.pauses,
+                client,
+                request,
+            )
         {
             return Step::Wait;
         }
@@ -126,7 +133,7 @@ impl Shard {
                 return Step::after_earlier_commands(client);
             }
             if client.session.is_reserved() && (!is_link_command(client, args) || forwarded_peer(args).is_some()) {
-                self.refuse_reserved(client);
+                refuse_reserved(&mut self.clients, &mut self.metrics.stats, client);
                 return Step::Done;
             }
             if let Err(error) = self.authorizer().may_run(io, client, request) {
@@ -223,10 +230,17 @@ impl Shard {
         {
             return Step::Wait;
         }
-        if self.gates.tier && self.waits_for_fetch(client, request) {
+        if self.gates.tier && self.dispatch.probes.waits_for_fetch(&self.env, self.data.keyspace(), client, request) {
             return Step::Wait;
         }
-        if self.waits_for_credit(client, request) {
+        if self.client_memory.waits_for_credit(
+            &self.env,
+            &self.gates,
+            &self.dispatch,
+            self.data.keyspace(),
+            client,
+            request,
+        ) {
             return Step::Wait;
         }
         let step = self.execute_command(io, client, request);

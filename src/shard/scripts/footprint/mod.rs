@@ -332,7 +332,7 @@ impl Shard {
             }
             self.apply_deferred_effects(io, invocation, footprint);
             footprint.deferred_bytes = 0;
-            self.return_tables(io, &mut footprint.loans);
+            footprint.loans.return_tables(&mut self.data, &mut self.tracking, io);
         }
         true
     }
@@ -359,7 +359,8 @@ impl Shard {
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
-        let outer = self.fix_audience_of_script(invocation.in_block.then_some(invocation.origin.socket));
+        let outer =
+            self.pubsub.fix_audience_of_script(&self.clients, invocation.in_block.then_some(invocation.origin.socket));
         self.apply_deferred_effects(io, invocation, &mut footprint);
         self.pubsub.fix_audience(outer);
         let hold = footprint.hold;
@@ -406,7 +407,7 @@ impl Shard {
 
     /// Ends the transactions that a script has started, and releases its locks.
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
-        self.return_tables(io, &mut footprint.loans);
+        footprint.loans.return_tables(&mut self.data, &mut self.tracking, io);
         if let Some(number) = footprint.transaction.filter(|_| footprint.databases.len() > 1) {
             self.transactions.close_run(number);
         }
