@@ -16,7 +16,7 @@ use crate::runtime::{Core, ExecutorId};
 use crate::session::Routing;
 use crate::slots::SlotMap;
 
-/// A shard's view of the node. [`Shard`] updates it between commands and lends it to its parts, which only read it.
+/// A shard's view of the node. It changes between commands. [`Shard`] lends it to its parts, which only read it.
 pub(crate) struct Env {
     pub id: ExecutorId,
     pub shared: Arc<Shared>,

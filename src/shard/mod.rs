@@ -1,7 +1,8 @@
 //! A shard: one part of the keyspace, its client connections, and the path of a command through both.
 //!
 //! [`Shard`] holds the parts and passes events between them. Each part owns its state and is lent what else it needs.
-//! To follow a command, start at `pipeline/mod.rs`.
+//! Work that needs several parts belongs to a *view*: a struct that borrows those parts, such as
+//! [`modes::ModeSwitch`]. `src/README.md` lists the views. To follow a command, start at `pipeline/mod.rs`.
 //!
 //! One tick (`impl Service for Shard`, below):
 //! 1. `begin_tick` reads the clock, and resumes the clients and batches that waited for this tick.
@@ -29,6 +30,7 @@ mod env;
 mod failover;
 pub mod limits;
 pub(crate) mod mesh;
+mod modes;
 pub(crate) mod pipeline;
 pub(crate) mod push;
 pub(crate) mod rebalance;
@@ -272,7 +274,7 @@ impl Service for Shard {
         }
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
-        self.post_publications(io);
+        self.broadcaster().post_publications(io);
         self.cluster.post_committed(&self.env, &mut self.clients, io);
         self.pubsub.exchange.fill_inboxes(&self.env);
         let polling = poll_interval(&self.env, &self.gates, &self.metrics);
@@ -314,7 +316,7 @@ impl Service for Shard {
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
-        self.close_log(io);
+        self.log_sender().close_log(io);
     }
 
     fn stopping(&self) -> bool {
@@ -375,13 +377,13 @@ impl Shard {
     pub(crate) fn set_initial_role(&mut self, file_bytes: Option<u64>) {
         if let Some(file_bytes) = file_bytes {
             self.short_load.begin_if_small(file_bytes);
-            self.set_role(role::Role::Restoring);
-            self.set_loading(role::Loading::Blocking);
+            self.mode_switch().set_role(role::Role::Restoring);
+            self.mode_switch().set_loading(role::Loading::Blocking);
         } else {
             // Writes that arrive before the control executor has started must be logged too.
             let role = role::Role::of(&self.env.config);
             self.data.log_for_stream(self.env.config.appendonly && role == role::Role::Primary);
-            self.set_role(role);
+            self.mode_switch().set_role(role);
         }
     }
 
@@ -464,7 +466,7 @@ impl Shard {
         self.end_eviction_tick(io);
         if !self.data.keyspace().changes.is_empty() {
             // Changes made by expiry and eviction outside commands.
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         self.end_tracking_tick(io);
         if !lazy_free::is_empty() {
@@ -483,12 +485,12 @@ impl Shard {
         }
         // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
         // that shard's reply gate waits only for numbered batches.
-        let batch = self.close_batch();
+        let batch = self.log_sender().close_batch();
         self.invalidator().end_tick(io);
         backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
         self.pubsub.flush_subscribers(&mut self.clients, io);
         // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
-        self.send_batch(io, batch);
+        self.log_sender().send_batch(io, batch);
         self.announce_logged_writes(io);
         self.publish_write_refusal(io);
         self.finish_parts(io);

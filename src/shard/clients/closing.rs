@@ -48,7 +48,7 @@ impl Shard {
             backpressure::regulate_remote_commands(&self.env, io, &mut connection.client);
         }
         self.unwatch(io, &mut connection.client);
-        self.stop_tracking(io, &mut connection.client);
+        self.read_tracker().stop_tracking(io, &mut connection.client);
         if !connection.client.session.modes.from_primary && !connection.client.session.is_reserved() {
             self.env.shared.remove_client(self.env.id);
         }

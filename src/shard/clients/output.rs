@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::credit::return_spent_credit;
+use super::memory::ClientMemory;
 use super::{Disposition, handover};
 use crate::base::swarm::threshold;
 use crate::commands::Flags;
@@ -15,50 +16,32 @@ use crate::resp::{ColdOutput, Out, Overflow};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::data::Data;
+use crate::shard::failover::Failover;
 use crate::shard::limits::{COALESCE_BYTES, COALESCE_MS, OUTPUT_PAUSE_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::fairness::Fairness;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::push::tracking::send_missed_invalidations;
 use crate::shard::transactions::multi::holds_tentative_reply;
 use crate::shard::{Env, Shard, ShardIo};
 
-impl Shard {
-    /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
-    #[inline]
-    pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
-        self.client_memory.follow_headroom();
-        let to_flush = self.clients.begin_flush();
-        for &socket in &to_flush {
-            let disposition = self.with_connection(socket, |shard, connection| {
-                connection.client.output.queued = false;
-                if connection.client.session.modes.from_primary {
-                    shard.replication.applier.report_progress(&shard.env, io, connection);
-                    return Disposition::Keep;
-                }
-                shard.send(io, connection)
-            });
-            match disposition {
-                Some(Disposition::Close) => self.close(io, socket),
-                Some(Disposition::HandOver) => {
-                    if let Some(connection) = self.remove_connection(io, socket)
-                        && let Some(forwarded) = handover::finish(&self.env, io, *connection)
-                    {
-                        self.accept(io, forwarded);
-                    }
-                }
-                Some(Disposition::Keep) | None => {}
-            }
-        }
-        self.clients.end_flush(to_flush);
-        if self.client_memory.is_tight() {
-            self.trim_spare_buffers();
-            self.client_memory.check_intake(&mut self.clients, io);
-        }
-        self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
-        self.client_memory.enforce_limits(&self.env);
-        self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
-    }
+/// Sends a client's output within its limits. It closes no connection itself, but returns a [`Disposition`].
+struct OutputSender<'a> {
+    env: &'a Env,
+    gates: &'a Gates,
+    data: &'a mut Data,
+    clients: &'a mut ClientTable,
+    client_memory: &'a mut ClientMemory,
+    fairness: &'a Fairness,
+    pubsub: &'a PubSub,
+    failover: &'a mut Failover,
+    metrics: &'a mut Metrics,
+}
 
+impl OutputSender<'_> {
     /// Submits a client's output and enforces its output limits.
     fn send(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Disposition {
         let client = &mut connection.client;
@@ -81,7 +64,7 @@ impl Shard {
         }
         if client.output.overflow == Overflow::Headroom {
             self.client_memory.report_oversized(
-                &self.env,
+                self.env,
                 self.pubsub.registry(),
                 &mut self.metrics.stats.counters,
                 io,
@@ -94,7 +77,7 @@ impl Shard {
             return Disposition::Close;
         }
         if self.client_memory.exceeds_maxmemory_clients(
-            &self.env,
+            self.env,
             self.pubsub.registry(),
             &mut self.metrics.stats.counters,
             io,
@@ -109,7 +92,7 @@ impl Shard {
             client.output.ready.close_block();
         }
         if client.output.missed_invalidations && pending < threshold!(OUTPUT_PAUSE_BYTES) / 2 {
-            send_missed_invalidations(&self.env, &mut self.clients, client);
+            send_missed_invalidations(self.env, self.clients, client);
         }
         // Send only after the output limit check above. Output that overflowed the limit is truncated and must not be
         // sent.
@@ -120,7 +103,7 @@ impl Shard {
         if may_wait && self.fairness.gathers_replies(client) {
             self.clients.mark_for_flush(client);
             io.poll_soon();
-        } else if may_wait && let Some(left_ms) = wait_for_rest_of_pipeline(&self.env, &self.fairness, client) {
+        } else if may_wait && let Some(left_ms) = wait_for_rest_of_pipeline(self.env, self.fairness, client) {
             self.clients.mark_for_flush(client);
             io.wake_within(Duration::from_millis(left_ms));
         } else if has_output && let Some(out) = self.take_output(io, client) {
@@ -131,11 +114,11 @@ impl Shard {
             }
         }
         if client.output.cold.is_some()
-            && let Some(piece) = self.data.take_cold_piece(&self.env, io, client)
+            && let Some(piece) = self.data.take_cold_piece(self.env, io, client)
         {
             self.begin_send(io, client, piece);
         }
-        self.client_memory.postpone_or_resume(&self.env, &mut self.clients, connection, pending);
+        self.client_memory.postpone_or_resume(self.env, self.clients, connection, pending);
         self.client_memory.trim(connection);
         return_spent_credit(connection);
         let client = &mut connection.client;
@@ -143,7 +126,7 @@ impl Shard {
             self.client_memory.adjust_window(client);
         }
         if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
-            backpressure::regulate_remote_commands(&self.env, io, client);
+            backpressure::regulate_remote_commands(self.env, io, client);
             client.output.replies.shrink();
             if !io.is_receiving(client.socket) {
                 self.client_memory.unread.add(client);
@@ -183,12 +166,56 @@ impl Shard {
         if !self.gates.holds_replies && client.output.withheld.is_none() {
             return client.output.can_send().then(|| std::mem::take(&mut client.output.ready));
         }
-        let out = self.data.reply_gate_mut().take_output(&self.env, &mut self.clients, client);
+        let out = self.data.reply_gate_mut().take_output(self.env, self.clients, client);
         if client.disconnected {
             self.clients.mark_for_flush(client);
             io.tick_again();
         }
         out
+    }
+}
+
+impl Shard {
+    /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
+    #[inline]
+    pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
+        self.client_memory.follow_headroom();
+        let to_flush = self.clients.begin_flush();
+        for &socket in &to_flush {
+            let disposition = self.with_connection(socket, |shard, connection| {
+                connection.client.output.queued = false;
+                if connection.client.session.modes.from_primary {
+                    shard.replication.applier.report_progress(&shard.env, io, connection);
+                    return Disposition::Keep;
+                }
+                shard.output_sender().send(io, connection)
+            });
+            match disposition {
+                Some(Disposition::Close) => self.close(io, socket),
+                Some(Disposition::HandOver) => {
+                    if let Some(connection) = self.remove_connection(io, socket)
+                        && let Some(forwarded) = handover::finish(&self.env, io, *connection)
+                    {
+                        self.accept(io, forwarded);
+                    }
+                }
+                Some(Disposition::Keep) | None => {}
+            }
+        }
+        self.clients.end_flush(to_flush);
+        if self.client_memory.is_tight() {
+            self.trim_spare_buffers();
+            self.client_memory.check_intake(&mut self.clients, io);
+        }
+        self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
+        self.client_memory.enforce_limits(&self.env);
+        self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
+    }
+
+    #[inline]
+    fn output_sender(&mut self) -> OutputSender<'_> {
+        let Shard { env, gates, data, clients, client_memory, fairness, pubsub, failover, metrics, .. } = self;
+        OutputSender { env, gates, data, clients, client_memory, fairness, pubsub, failover, metrics }
     }
 }
 

@@ -30,8 +30,10 @@ use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::role::Role;
-use crate::shard::transactions::Waiter;
+use crate::shard::transactions::{Transactions, Waiter};
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
 use crate::slots::{SlotSet, implicit_slots};
 use crate::transaction::locks::{Claims, Mode, Ticket};
@@ -163,7 +165,7 @@ pub(crate) async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
             let (sender, done) = core.tasks.oneshot();
             core.with(|shard, io| {
                 shard.cluster.removal.waiting.push(sender);
-                shard.begin_removal(io, &slots);
+                shard.slot_remover().begin_removal(io, &slots);
             });
             done.await;
         })
@@ -229,7 +231,7 @@ pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error
             for (db, key) in &keys {
                 shard.data.view(*db, shard.env.now, false).event(key, EventClass::Generic, "del");
             }
-            shard.process_key_changes(io, Some(author));
+            shard.observed_keys().process_key_changes(io, Some(author));
             (keys, left)
         };
         let owner = call.slots().shard_of(first);
@@ -251,10 +253,21 @@ impl ClusterPart {
     }
 }
 
-impl Shard {
+/// Begins the removal of lost slots, and requests the lock for each of its steps.
+pub(in crate::shard) struct SlotRemover<'a> {
+    pub env: &'a Env,
+    pub gates: &'a mut Gates,
+    pub data: &'a mut Data,
+    pub transactions: &'a mut Transactions,
+    pub pauses: &'a Pauses,
+    pub cluster: &'a mut ClusterPart,
+    pub metrics: &'a mut Metrics,
+}
+
+impl SlotRemover<'_> {
     /// Starts removing this shard's keys of these slots.
     pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
-        self.cluster.hide_foreign_slots(&mut self.data, slots);
+        self.cluster.hide_foreign_slots(self.data, slots);
         let removal = &mut self.cluster.removal;
         let keyspace = self.data.keyspace();
         let added = slots.difference(&removal.pending).intersection(keyspace.slots());
@@ -279,17 +292,19 @@ impl Shard {
 
     /// Requests the all-keys lock for the next slot removal step, even if a long script holds keys.
     pub(in crate::shard) fn queue_removal_step(&mut self) {
-        if self.cluster.removal.state == State::Unlocked && may_remove(&self.env, &self.pauses) {
+        if self.cluster.removal.state == State::Unlocked && may_remove(self.env, self.pauses) {
             self.cluster.removal.state = State::Locking;
             self.transactions.locks.acquire(
-                &mut self.gates,
+                self.gates,
                 &mut self.metrics.stats.counters,
                 &Claims::all(Mode::Exclusive),
                 Waiter::SlotRemoval,
             );
         }
     }
+}
 
+impl Shard {
     /// Advances the background removal. Called once per tick.
     #[cold]
     pub(in crate::shard) fn advance_removal(&mut self, io: &mut ShardIo) {
@@ -299,13 +314,13 @@ impl Shard {
         }
         self.cluster.removal.announce_pending(&self.env, &self.pauses, &mut self.data);
         if self.gates.writers_wait.is_none() {
-            self.lock_for_removal();
+            self.slot_remover().lock_for_removal();
             self.run_granted(io);
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
             if may_remove(&self.env, &self.pauses) && self.gates.writers_wait.is_none() {
                 self.cluster.removal.step(&self.env, &self.cluster.view, &mut self.data);
-                self.process_key_changes(io, None);
+                self.observed_keys().process_key_changes(io, None);
                 io.tick_again();
             }
             if !may_remove(&self.env, &self.pauses) || !self.cluster.has_writable_pending_slots() {
@@ -318,6 +333,12 @@ impl Shard {
         } else if self.gates.writers_wait.is_some() {
             io.poll_soon();
         }
+    }
+
+    #[inline]
+    pub(in crate::shard) fn slot_remover(&mut self) -> SlotRemover<'_> {
+        let Shard { env, gates, data, transactions, pauses, cluster, metrics, .. } = self;
+        SlotRemover { env, gates, data, transactions, pauses, cluster, metrics }
     }
 }
 

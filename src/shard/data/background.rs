@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::key_changes::ObservedKeys;
 use crate::base::margin::{self, Margin};
 use crate::base::swarm::threshold;
 use crate::base::{clock, memory};
@@ -137,8 +138,9 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
         let share = interval * (EXPIRE_PERCENT + 2 * (effort - 1)) / 100;
         let started = Instant::now();
         loop {
-            let more =
-                core.with(|shard, io| shard.expire_some(io, clock::unix_ms(), EXPIRE_PER_TURN * effort as usize));
+            let more = core.with(|shard, io| {
+                shard.observed_keys().expire_some(io, clock::unix_ms(), EXPIRE_PER_TURN * effort as usize)
+            });
             if !more {
                 break;
             }
@@ -161,6 +163,31 @@ async fn free(core: Rc<Core<Shard>>) {
     };
     while core.with(|shard, _| step(shard)) {
         core.tasks.turn().await;
+    }
+}
+
+impl ObservedKeys<'_> {
+    /// Runs one bounded step of active expiry. Returns whether there is more to do now.
+    pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
+        if self.pauses.is_data_frozen(self.transactions) || self.data.upkeep.active_expiry_disabled {
+            return false;
+        }
+        let locks = self.transactions.lock_table();
+        let is_unlocked = |hash| locks.is_free(lock_key(hash), Mode::Exclusive);
+        let has_more_producers = self.data.keyspace.expire_producers(now_ms, entries, is_unlocked);
+        if self.env.role.is_replica() {
+            return self.expire_locally_written_keys(io, now_ms, entries) || has_more_producers;
+        }
+        // Follow the locking rules of a read: expire a key that is unlocked or share-locked, but not one whose lock
+        // holder may have written it.
+        let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
+            locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
+        });
+        if !self.data.keyspace.changes.is_empty() {
+            // Process the changes now, so that they are not attributed to the next command.
+            self.process_key_changes(io, None);
+        }
+        has_more_producers || (!progress.complete && progress.expired + progress.fields > 0)
     }
 }
 
@@ -200,7 +227,7 @@ impl Shard {
         self.sweep_clients(io);
         self.evictor().maintain();
         self.end_disconnected_blocked_clients(io);
-        self.maintain_tracking_table();
+        self.read_tracker().maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
         reconfigure::follow_memory_limit(&self.env);
         reconfigure::follow_cpu_quota(&self.env, &mut self.coordinator);
@@ -209,32 +236,9 @@ impl Shard {
         self.data.maintain_compression(&self.env);
         self.failover.maintain(&self.env, &mut self.clients, io);
         self.migrate_pool.close_timed_out_links(io);
-        self.wake_claiming_readers();
+        self.observed_keys().wake_claiming_readers();
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         // Request another tick, which flushes the clients that `sweep_clients` has marked.
         io.tick_again();
-    }
-
-    /// Runs one bounded step of active expiry. Returns whether there is more to do now.
-    pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
-        if self.pauses.is_data_frozen(&self.transactions) || self.data.upkeep.active_expiry_disabled {
-            return false;
-        }
-        let locks = self.transactions.lock_table();
-        let is_unlocked = |hash| locks.is_free(lock_key(hash), Mode::Exclusive);
-        let has_more_producers = self.data.keyspace.expire_producers(now_ms, entries, is_unlocked);
-        if self.env.role.is_replica() {
-            return self.expire_locally_written_keys(io, now_ms, entries) || has_more_producers;
-        }
-        // Follow the locking rules of a read: expire a key that is unlocked or share-locked, but not one whose lock
-        // holder may have written it.
-        let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
-            locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
-        });
-        if !self.data.keyspace.changes.is_empty() {
-            // Process the changes now, so that they are not attributed to the next command.
-            self.process_key_changes(io, None);
-        }
-        has_more_producers || (!progress.complete && progress.expired + progress.fields > 0)
     }
 }

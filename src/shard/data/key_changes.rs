@@ -3,13 +3,18 @@
 //! `shard/push/pubsub/events.rs` filters and publishes.
 //!
 //! While any hook is active, the keyspace records each change. The records are processed in order after the command
-//! that made them.
+//! that made them, by [`ObservedKeys`].
 
+use super::Data;
 use crate::keyspace::{Change, ChangeKind, Changes, EventClass};
 use crate::runtime::{ExecutorId, SocketId};
-use crate::shard::push::pubsub::KeyEvent;
-use crate::shard::push::tracking::{Cause, Tracking};
-use crate::shard::transactions::Transactions;
+use crate::session::table::ClientTable;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::{KeyEvent, PubSub, Publisher};
+use crate::shard::push::tracking::{Cause, Invalidator, Tracking};
+use crate::shard::transactions::{Rounds, Transactions};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
@@ -17,7 +22,21 @@ use crate::transaction::checkout::CheckOut;
 /// The client whose command made a change: its shard and its socket there.
 pub(crate) type Author = (ExecutorId, SocketId);
 
-impl Shard {
+/// The shard's keys, with the parts that observe their changes. Runs the key-change hooks, and makes the changes that
+/// no data command makes, such as active expiry and flushes.
+pub(in crate::shard) struct ObservedKeys<'a> {
+    pub env: &'a Env,
+    pub gates: &'a mut Gates,
+    pub data: &'a mut Data,
+    pub transactions: &'a mut Transactions,
+    pub clients: &'a mut ClientTable,
+    pub pauses: &'a Pauses,
+    pub pubsub: &'a mut PubSub,
+    pub tracking: &'a mut Tracking,
+    pub metrics: &'a mut Metrics,
+}
+
+impl ObservedKeys<'_> {
     /// Processes the recorded changes to this shard's keys. `author` is the client that made them; expiry and eviction
     /// have none.
     #[cold]
@@ -28,9 +47,7 @@ impl Shard {
 
     /// Processes change records that were set aside, such as those of a script.
     pub(in crate::shard) fn process_changes(&mut self, io: &mut ShardIo, changes: &Changes, author: Option<Author>) {
-        self.run_hooks(io, changes, |shard, key, cause| {
-            shard.invalidator().invalidate(key, author, Place::Last, cause)
-        });
+        self.run_hooks(io, changes, |keys, key, cause| keys.invalidator().invalidate(key, author, Place::Last, cause));
     }
 
     /// Runs the key-change hooks for a command whose reply has the number `sequence` in its client's reply queue.
@@ -38,19 +55,17 @@ impl Shard {
     pub(in crate::shard) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
         let changes = self.data.keyspace.changes.take();
         let place = Place::After(sequence);
-        self.run_hooks(io, &changes, |shard, key, cause| {
-            shard.invalidator().invalidate(key, Some(author), place, cause)
-        });
+        self.run_hooks(io, &changes, |keys, key, cause| keys.invalidator().invalidate(key, Some(author), place, cause));
     }
 
     /// Runs the key-change hooks for keys that were lent to another shard and have been returned. The borrowing shard
     /// has already sent the tracking invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
-        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.tracking.restore_readers(checkout, key));
+        self.run_hooks(io, &checkout.changes, |keys, key, _| keys.tracking.restore_readers(checkout, key));
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
-    fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Shard, &[u8], Cause)) {
+    fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Self, &[u8], Cause)) {
         let mut fields = Vec::new();
         for (change, key, cause) in with_causes(changes.iter()) {
             match change.what {
@@ -69,6 +84,30 @@ impl Shard {
                 }
             }
         }
+    }
+
+    #[inline]
+    fn invalidator(&mut self) -> Invalidator<'_> {
+        Invalidator { tracking: self.tracking, env: self.env, clients: self.clients }
+    }
+
+    #[inline]
+    fn publisher(&mut self) -> Publisher<'_> {
+        Publisher { pubsub: self.pubsub, env: self.env, clients: self.clients, slot_stats: &mut self.metrics.slots }
+    }
+
+    #[inline]
+    pub(in crate::shard) fn rounds(&mut self) -> Rounds<'_> {
+        let counters = &mut self.metrics.stats.counters;
+        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
+    }
+}
+
+impl Shard {
+    #[inline]
+    pub(in crate::shard) fn observed_keys(&mut self) -> ObservedKeys<'_> {
+        let Shard { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
+        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
     }
 }
 

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Data;
+use super::key_changes::ObservedKeys;
 use crate::resp::Args;
 use crate::shard::limits::MAX_OWN_EXPIRIES;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
+use crate::shard::{Env, Notice, ShardIo, post_notice};
 use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
 use crate::transaction::waiters::KeyId;
@@ -118,7 +119,7 @@ impl Data {
     }
 }
 
-impl Shard {
+impl ObservedKeys<'_> {
     /// Removes up to `most` expired keys that clients wrote on this writable replica. Returns whether there may be
     /// more.
     pub(super) fn expire_locally_written_keys(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {

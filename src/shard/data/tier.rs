@@ -14,6 +14,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::Data;
+use super::eviction::Evictor;
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
@@ -25,10 +26,15 @@ use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::MIN_CREDIT_BYTES;
 use crate::shard::orders::Order;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::role::Role;
+use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
@@ -384,22 +390,25 @@ impl Data {
     }
 }
 
-impl Shard {
-    /// Passes fetched values to their users, and runs the next steps.
-    #[inline]
-    pub(in crate::shard) fn end_tier_tick(&mut self, io: &mut ShardIo) {
-        if let Some(driver) = &self.data.tier {
-            self.drive_tier(driver.tier, io);
-        }
-    }
+/// Does the SSD tier's work at the end of a tick.
+struct TierTick<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a Transactions,
+    clients: &'a mut ClientTable,
+    pauses: &'a Pauses,
+    metrics: &'a mut Metrics,
+}
 
+impl TierTick<'_> {
     #[inline(never)]
     fn drive_tier(&mut self, tier: &Tier, io: &mut ShardIo) {
         self.deliver_fetches();
         if self.data.keyspace.has_snapshot_lost_values() {
-            self.data.fail_unreadable_snapshot(&self.env, &mut self.metrics.stats.counters, io);
+            self.data.fail_unreadable_snapshot(self.env, &mut self.metrics.stats.counters, io);
         }
-        self.data.step_tier(&self.env, io);
+        self.data.step_tier(self.env, io);
         self.evictor().relieve_file(tier, io);
     }
 
@@ -418,17 +427,17 @@ impl Shard {
                         cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
-                    credit.release(&self.env);
+                    credit.release(self.env);
                 }
                 Purpose::Snapshot(window) => self.data.keyspace.return_cold_window(window, values),
                 Purpose::Task(sender) => sender.send(values),
                 Purpose::Moves(moves) => {
-                    let room_bytes = self.data.room_for_promotions(&self.env);
+                    let room_bytes = self.data.room_for_promotions(self.env);
                     let evicts = self.env.role == Role::Primary && self.evictor().may_evict();
-                    let is_frozen = self.pauses.is_data_frozen(&self.transactions);
-                    let Data { keyspace, policy, importing, .. } = &mut self.data;
+                    let is_frozen = self.pauses.is_data_frozen(self.transactions);
+                    let Data { keyspace, policy, importing, .. } = &mut *self.data;
                     let is_unclaimed =
-                        |hash| !is_frozen && super::eviction::is_evictable(&self.transactions, importing, hash);
+                        |hash| !is_frozen && super::eviction::is_evictable(self.transactions, importing, hash);
                     let is_failing = tier::get().is_some_and(|tier| tier.queue.is_failing(self.env.now.steady_ms));
                     keyspace.finish_moves(
                         (&moves, &values),
@@ -439,6 +448,23 @@ impl Shard {
                     );
                 }
             }
+        }
+    }
+
+    #[inline]
+    fn evictor(&mut self) -> Evictor<'_> {
+        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, &mut self.metrics.stats.counters)
+    }
+}
+
+impl Shard {
+    /// Passes fetched values to their users, and runs the next steps.
+    #[inline]
+    pub(in crate::shard) fn end_tier_tick(&mut self, io: &mut ShardIo) {
+        if let Some(driver) = &self.data.tier {
+            let tier = driver.tier;
+            let Shard { env, gates, data, transactions, clients, pauses, metrics, .. } = self;
+            TierTick { env, gates, data, transactions, clients, pauses, metrics }.drive_tier(tier, io);
         }
     }
 }

@@ -13,8 +13,13 @@ use crate::journal::log::{Log, LogBatch, LogBlock};
 use crate::resp::Args;
 use crate::runtime::CONTROL;
 use crate::session::table::ClientTable;
+use crate::shard::control::WaitFor;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::PubSub;
+use crate::shard::push::tracking::{Invalidator, Tracking};
+use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotSet;
 
@@ -156,11 +161,23 @@ impl Data {
     }
 }
 
-impl Shard {
+/// Closes log batches and sends them to the control executor, after the pushes that must precede them.
+pub(in crate::shard) struct LogSender<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a mut Transactions,
+    clients: &'a mut ClientTable,
+    pubsub: &'a mut PubSub,
+    tracking: &'a mut Tracking,
+    metrics: &'a mut Metrics,
+}
+
+impl LogSender<'_> {
     /// Sends the pending tracking invalidations and closes the log batch. Must be called before this shard sends any
     /// other message or reply that reveals a write.
     #[inline]
-    pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
+    pub(in crate::shard) fn close_log(&mut self, io: &mut ShardIo) {
         // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
         let batch = self.close_batch();
         self.send_batch(io, batch);
@@ -177,11 +194,11 @@ impl Shard {
         }
     }
 
-    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Shard::send_batch`].
+    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Self::send_batch`].
     #[inline]
     pub(in crate::shard) fn close_batch(&mut self) -> Option<Box<LogBatch>> {
-        let mut batch = self.data.close_batch(&self.env)?;
-        self.transactions.locks.incoming.keep_writes_before_bundles(&self.env, &mut batch);
+        let mut batch = self.data.close_batch(self.env)?;
+        self.transactions.locks.incoming.keep_writes_before_bundles(self.env, &mut batch);
         Some(batch)
     }
 
@@ -189,7 +206,7 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn send_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
         self.invalidator().post(io);
-        self.pubsub.exchange.fill_inboxes(&self.env);
+        self.pubsub.exchange.fill_inboxes(self.env);
         let Some(mut batch) = batch else { return };
         batch.clients = self.clients.flush_count();
         batch.first_client = self.clients.first_to_flush().unwrap_or(0);
@@ -211,5 +228,25 @@ impl Shard {
         if self.env.shared.sequencer.must_pause_writers() {
             self.gates.writers_wait = Some(self.env.shared.write_waits.bottleneck());
         }
+    }
+
+    /// Returns the write-log position for WAIT that covers all writes so far on any shard. It includes the client's own
+    /// writes, since they have been answered.
+    pub(in crate::shard) fn wait_target_for_all_writes(&mut self, io: &mut ShardIo) -> WaitFor {
+        self.close_log(io);
+        WaitFor::Number(self.env.shared.sequencer.next())
+    }
+
+    #[inline]
+    fn invalidator(&mut self) -> Invalidator<'_> {
+        Invalidator { tracking: self.tracking, env: self.env, clients: self.clients }
+    }
+}
+
+impl Shard {
+    #[inline]
+    pub(in crate::shard) fn log_sender(&mut self) -> LogSender<'_> {
+        let Shard { env, gates, data, transactions, clients, pubsub, tracking, metrics, .. } = self;
+        LogSender { env, gates, data, transactions, clients, pubsub, tracking, metrics }
     }
 }

@@ -268,7 +268,7 @@ impl Shard {
             }
             Notice::KeysRead { keys, reader, .. } => {
                 self.tracking.remember_keys(&keys, reader);
-                self.on_tracking_table_grown();
+                self.read_tracker().on_tracking_table_grown();
             }
             Notice::TracksPrefixes(socket, settings) => {
                 self.tracking.add_prefixes(tracker(socket), &settings);

@@ -56,13 +56,15 @@ impl Shard {
             );
         }
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, Some((self.env.id, client.socket)));
+            let author = (self.env.id, client.socket);
+            self.observed_keys().process_key_changes(io, Some(author));
             self.pubsub.flush_deferred(&mut self.clients, client);
             backpressure::apply(&mut self.clients, io, client);
         }
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);
-            self.remember_reads(io, call, args, Reader::new(self.env.id, client.socket, sequence));
+            let reader = Reader::new(self.env.id, client.socket, sequence);
+            self.read_tracker().remember_reads(io, call, args, reader);
         }
         response
     }

@@ -8,7 +8,15 @@ use crate::base::swarm::rare_path;
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::{Data, MovedData};
+use crate::shard::failover::Failover;
+use crate::shard::pipeline::admission::{GateKeeper, Gates};
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::monitor::Monitors;
+use crate::shard::push::tracking::Tracking;
+use crate::shard::transactions::{Rounds, Transactions};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
@@ -117,12 +125,80 @@ pub(super) struct SlotData {
     readers: Vec<(u16, tracking::Part)>,
 }
 
-impl Shard {
+/// Takes this shard through the phases of a slot move, and hands over or receives the slots' data.
+pub(in crate::shard) struct SlotMover<'a> {
+    env: &'a mut Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a mut Transactions,
+    client_memory: &'a ClientMemory,
+    pauses: &'a Pauses,
+    tracking: &'a mut Tracking,
+    monitors: &'a Monitors,
+    failover: &'a Failover,
+    metrics: &'a mut Metrics,
+    slot_moves: &'a mut SlotMoves,
+}
+
+impl SlotMover<'_> {
     pub(super) fn enter_phase(&mut self, phase: Phase) {
         self.slot_moves.phase = phase;
         self.set_gates();
     }
 
+    /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
+    pub(super) fn adopt_slot_map(&mut self, map: &SlotMap) {
+        let slots = map.slots_of(self.env.id);
+        self.metrics.stats.counters.slot_moves += u64::from(slots != self.env.slots.slots_of(self.env.id));
+        self.data.keyspace_mut().set_slots(slots);
+        self.env.slots = map.copy();
+    }
+
+    pub(super) fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
+        let (queues, versions) = self.transactions.take_slots(slots);
+        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.tracking.take_slots(slots) }
+    }
+
+    pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
+        rare_path!("slots change their shard");
+        let SlotData { keys, queues, versions, readers } = slot_data;
+        rare_path!("a key moves with its blocked clients" if !queues.is_empty());
+        rare_path!("a key moves with its tracking readers" if !readers.is_empty());
+        self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
+        self.tracking.insert_slots(readers);
+        let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
+        self.transactions.insert_moved(queues, versions);
+        // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its
+        // clients still have to be served.
+        names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
+        self.set_gates();
+    }
+
+    #[inline]
+    fn rounds(&mut self) -> Rounds<'_> {
+        let counters = &mut self.metrics.stats.counters;
+        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
+    }
+
+    #[inline]
+    fn set_gates(&mut self) {
+        let mut keeper = GateKeeper {
+            env: self.env,
+            gates: self.gates,
+            data: self.data,
+            transactions: self.transactions,
+            client_memory: self.client_memory,
+            pauses: self.pauses,
+            tracking: self.tracking,
+            monitors: self.monitors,
+            failover: self.failover,
+            slot_moves: self.slot_moves,
+        };
+        keeper.recompute();
+    }
+}
+
+impl Shard {
     /// Resumes commands after a move.
     pub(super) fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.send_postponed_notices(io, Phase::Idle);
@@ -138,7 +214,7 @@ impl Shard {
     /// Enters `phase`, in which every key is on the shard that the slot map names. Then notifies the keys' owners about
     /// the clients that stopped blocking or watching meanwhile.
     pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
-        self.enter_phase(phase);
+        self.slot_mover().enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
         self.forget_watched(io, unwatched);
         for waiter in std::mem::take(&mut self.slot_moves.unblocked) {
@@ -190,32 +266,21 @@ impl Shard {
         (!is_idle).then_some(Obstacle::Commands)
     }
 
-    /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
-    pub(super) fn adopt_slot_map(&mut self, map: &SlotMap) {
-        let slots = map.slots_of(self.env.id);
-        self.metrics.stats.counters.slot_moves += u64::from(slots != self.env.slots.slots_of(self.env.id));
-        self.data.keyspace_mut().set_slots(slots);
-        self.env.slots = map.copy();
-    }
-
-    pub(super) fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
-        let (queues, versions) = self.transactions.take_slots(slots);
-        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.tracking.take_slots(slots) }
-    }
-
-    pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
-        rare_path!("slots change their shard");
-        let SlotData { keys, queues, versions, readers } = slot_data;
-        rare_path!("a key moves with its blocked clients" if !queues.is_empty());
-        rare_path!("a key moves with its tracking readers" if !readers.is_empty());
-        self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
-        self.tracking.insert_slots(readers);
-        let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
-        self.transactions.insert_moved(queues, versions);
-        // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its
-        // clients still have to be served.
-        names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
-        self.set_gates();
+    #[inline]
+    pub(in crate::shard) fn slot_mover(&mut self) -> SlotMover<'_> {
+        SlotMover {
+            env: &mut self.env,
+            gates: &mut self.gates,
+            data: &mut self.data,
+            transactions: &mut self.transactions,
+            client_memory: &self.client_memory,
+            pauses: &self.pauses,
+            tracking: &mut self.tracking,
+            monitors: &self.monitors,
+            failover: &self.failover,
+            metrics: &mut self.metrics,
+            slot_moves: &mut self.slot_moves,
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
+use crate::shard::modes::ModeSwitch;
 use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
@@ -48,6 +49,46 @@ pub(crate) enum Loading {
     Async,
 }
 
+impl ModeSwitch<'_> {
+    /// Records whether the link to the primary is up.
+    pub(in crate::shard) fn set_link_up(&mut self, link_up: bool) {
+        if matches!(self.env.role, Role::Replica { .. }) {
+            self.set_role(Role::Replica { link_up });
+        }
+    }
+
+    pub(in crate::shard) fn set_loading(&mut self, loading: Loading) {
+        self.env.loading = loading;
+        self.set_gates();
+        // While loading, use the kernel's default scheduling slice, so as to give way to other processes on this CPU,
+        // which may include the primary.
+        let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
+        if let Err(error) = time_slice::set(work) {
+            tracing::debug!("sched_setattr: {error}");
+        }
+    }
+
+    pub(in crate::shard) fn set_role(&mut self, role: Role) {
+        self.env.role = role;
+        self.failover.resignation.is_orderly = false;
+        self.failover.resignation.release(self.env, self.clients);
+        if self.env.config.sentinel.is_none() {
+            let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
+            logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
+            if self.env.id == 0 {
+                oom_score::set_role(is_replica);
+            }
+        }
+        self.data.reset_expiry_mode(self.env, self.pauses);
+        self.set_gates();
+        self.slot_remover().lock_for_removal();
+        self.cluster.release_held(self.env, self.clients);
+        self.data.update_miss_ratio(self.env);
+        // A replica may hold more than its own `maxmemory`, which applies from here on.
+        self.evictor().enforce_maxmemory();
+    }
+}
+
 impl Shard {
     /// Makes this shard a replica. Outside a group, blocked clients are redirected, or get an error and are closed.
     pub(crate) fn become_replica(&mut self, io: &mut ShardIo) {
@@ -60,7 +101,7 @@ impl Shard {
         }
         self.data.log_for_export(false);
         self.data.log_for_stream(false);
-        self.set_role(Role::Replica { link_up: false });
+        self.mode_switch().set_role(Role::Replica { link_up: false });
     }
 
     /// Closes the clients of a group's primary that no longer serves. An error reply would not do: a write that has run
@@ -84,7 +125,7 @@ impl Shard {
         self.forget_applier(io);
         self.data.own_expiries_mut().clear();
         self.data.log_for_stream(logs);
-        self.set_role(Role::Primary);
+        self.mode_switch().set_role(Role::Primary);
     }
 
     /// Starts serving once the node's files are loaded.
@@ -92,46 +133,8 @@ impl Shard {
         self.forget_applier(io);
         let role = Role::of(&self.env.config);
         self.data.log_for_stream(logs && role == Role::Primary);
-        self.set_role(role);
-        self.set_loading(Loading::No);
+        self.mode_switch().set_role(role);
+        self.mode_switch().set_loading(Loading::No);
         self.short_load.end(&self.env, &mut self.clients);
-    }
-
-    /// Records whether the link to the primary is up.
-    pub(crate) fn set_link_up(&mut self, link_up: bool) {
-        if matches!(self.env.role, Role::Replica { .. }) {
-            self.set_role(Role::Replica { link_up });
-        }
-    }
-
-    pub(crate) fn set_loading(&mut self, loading: Loading) {
-        self.env.loading = loading;
-        self.set_gates();
-        // While loading, use the kernel's default scheduling slice, so as to give way to other processes on this CPU,
-        // which may include the primary.
-        let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
-        if let Err(error) = time_slice::set(work) {
-            tracing::debug!("sched_setattr: {error}");
-        }
-    }
-
-    pub(in crate::shard) fn set_role(&mut self, role: Role) {
-        self.env.role = role;
-        self.failover.resignation.is_orderly = false;
-        self.failover.resignation.release(&self.env, &mut self.clients);
-        if self.env.config.sentinel.is_none() {
-            let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
-            logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
-            if self.env.id == 0 {
-                oom_score::set_role(is_replica);
-            }
-        }
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
-        self.set_gates();
-        self.lock_for_removal();
-        self.cluster.release_held(&self.env, &mut self.clients);
-        self.data.update_miss_ratio(&self.env);
-        // A replica may hold more than its own `maxmemory`, which applies from here on.
-        self.evictor().enforce_maxmemory();
     }
 }

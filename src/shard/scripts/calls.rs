@@ -50,7 +50,7 @@ impl Shard {
         // Key changes recorded before the script starts must be processed now, so that a rollback of the script does
         // not drop them.
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         let now_ms = std::mem::replace(&mut self.env.now.unix_ms, attempt.footprint.now_ms);
         self.data.set_in_script(true);
@@ -218,7 +218,7 @@ impl Shard {
         }
         if data.tracks && self.env.commands.get(data.id).flags.has(Flags::READONLY) {
             let reader = Reader::new(invocation.client_shard, invocation.origin.socket, invocation.origin.sequence);
-            self.remember_reads(io, data, &call.args, reader);
+            self.read_tracker().remember_reads(io, data, &call.args, reader);
             footprint.repeat_read_after_changes(data, &call.args, reader);
         }
         if response.overflow.is_some() {

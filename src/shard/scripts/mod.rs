@@ -379,7 +379,7 @@ impl Shard {
             && self.evictor().make_room_for(Flags::DENYOOM).is_err()
             && !invocation.origin.from_primary;
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         let mut footprint = self.scripts.new_footprint(&self.env, &mut self.data, invocation, scope, transaction);
         if self.gates.cluster {

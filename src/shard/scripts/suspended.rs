@@ -282,7 +282,7 @@ impl Shard {
                 self.satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
-                self.post_publications(io);
+                self.broadcaster().post_publications(io);
                 let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
                     sync_with_live(&core).await;

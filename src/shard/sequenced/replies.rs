@@ -233,8 +233,8 @@ impl Shard {
             log.number = place.batch;
             self.env.shared.sequencer.submit(&log);
             // Sending flushes all posted messages, and those may reveal this shard's own writes.
-            self.close_log(io);
-            self.send_batch(io, Some(Box::new(log)));
+            self.log_sender().close_log(io);
+            self.log_sender().send_batch(io, Some(Box::new(log)));
         }
         if let Some(transaction) = bundle.transaction {
             self.unlock_bundle(io, transaction);

@@ -51,7 +51,7 @@ impl Shard {
 
     fn run_part(&mut self, io: &mut ShardIo, bundle: &Bundle, mut prelude: LogBatch) {
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         let part = &bundle.parts[self.env.id];
         let mut output = take(&mut *part.output());
@@ -144,10 +144,15 @@ impl Shard {
             output.count();
             let socket = request.origin.socket;
             if !self.data.keyspace().changes.is_empty() {
-                self.process_request_changes(io, (bundle.sender, socket), sequence);
+                self.observed_keys().process_request_changes(io, (bundle.sender, socket), sequence);
             }
             if call.tracks {
-                self.remember_reads(io, &call, &args, Reader::new(bundle.sender, socket, request.origin.sequence));
+                self.read_tracker().remember_reads(
+                    io,
+                    &call,
+                    &args,
+                    Reader::new(bundle.sender, socket, request.origin.sequence),
+                );
             }
         }
     }

@@ -63,7 +63,7 @@ impl Shard {
                 at += steps.len();
                 reply.clear();
                 if !self.data.keyspace().changes.is_empty() {
-                    self.process_key_changes(io, None);
+                    self.observed_keys().process_key_changes(io, None);
                 }
             }
         }

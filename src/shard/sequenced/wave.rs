@@ -307,7 +307,7 @@ impl Shard {
     #[inline(never)]
     fn run_share(&mut self, io: &mut ShardIo, wave: &Wave, share: Share) {
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         self.fairness.note_light_client();
         let mut failures = Vec::new();

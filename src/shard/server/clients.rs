@@ -242,7 +242,7 @@ fn kill_on_sentinel_port(env: &Env, request: &KillRequest, call: &TaskCall) {
 async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
     let live = core.with(|shard, io| {
         // A polling shard may still be filling the batches with these commands.
-        shard.post_publications(io);
+        shard.broadcaster().post_publications(io);
         shard.batches.post_all(&mut shard.metrics.stats.counters, io, None);
         shard.env.live.clone()
     });
@@ -271,7 +271,7 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
         call.here(|shard, _| check_no_busy_locks(&shard.env))?;
         call.on_all(|shard, _| {
             shard.pauses.begin_pending();
-            shard.apply_holds();
+            shard.mode_switch().apply_holds();
         })
         .await;
         super::migrate::await_transfers(&call, pause.until_ms).await;
@@ -279,10 +279,11 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
         let is_granted = waited.is_ok();
         call.on_all(move |shard, _| {
             if is_granted {
-                shard.pause(extend_pause(shard.pauses.by_client(), pause));
+                let extended = extend_pause(shard.pauses.by_client(), pause);
+                shard.mode_switch().pause(extended);
             }
             shard.pauses.end_pending();
-            shard.apply_holds();
+            shard.mode_switch().apply_holds();
         })
         .await;
         waited?;
@@ -297,6 +298,6 @@ async fn unblock(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 async fn unpause(call: Rc<TaskCall>) -> Result<Out, Error> {
-    call.on_all(|shard, _| shard.unpause()).await;
+    call.on_all(|shard, _| shard.mode_switch().unpause()).await;
     call.ok()
 }

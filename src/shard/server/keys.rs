@@ -17,6 +17,7 @@ use crate::session::client::Client;
 use crate::session::hold::Hold;
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
+use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::rebalance::dormancy::changes_of_dormant;
@@ -51,7 +52,7 @@ impl Shard {
         self.metrics.begin_command();
         // The read may have removed expired keys.
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
             self.pubsub.flush_deferred(&mut self.clients, client);
         }
     }
@@ -157,7 +158,7 @@ pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
 async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
     let live = call.live();
     let changes = replace_databases(call, move |shard, io| {
-        shard.flush(databases.clone());
+        shard.observed_keys().flush(databases.clone());
         shard.data.importing().fail_all(io);
         shard.data.changes()
     });
@@ -198,7 +199,7 @@ async fn await_freeing(call: &TaskCall, freeing: FlushMode) {
     }
 }
 
-impl Shard {
+impl ObservedKeys<'_> {
     /// Empties this shard's part of the databases, and runs the hooks for WATCH and blocked clients.
     fn flush(&mut self, databases: Range<usize>) {
         self.data.own_expiries_mut().move_databases(|db| (!databases.contains(&db)).then_some(db));
@@ -206,7 +207,7 @@ impl Shard {
             self.transactions.touch_watched_keys(self.data.keyspace(), database, None);
             self.data.add_changes(self.data.keyspace().len(database) as u64);
             let garbage = self.data.keyspace_mut().flush(database);
-            self.data.upkeep_mut().discard(&self.env, garbage);
+            self.data.upkeep_mut().discard(self.env, garbage);
             self.rounds().database_changed(database);
         }
     }

@@ -22,6 +22,7 @@ use crate::shard::cluster::stranded;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{TaskCall, on_each};
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::Broadcaster;
 use crate::shard::push::pubsub::confirm_from_task;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
@@ -62,7 +63,7 @@ pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
 pub(super) async fn round_trip(core: &Rc<Core<Shard>>) {
     let live = core.with(|shard, _| shard.env.live.clone());
     let synchronise = |shard: &mut Shard, io: &mut ShardIo| {
-        shard.post_publications(io);
+        shard.broadcaster().post_publications(io);
         shard.pubsub.receive_announcements(&shard.env);
     };
     on_each(core, &live, synchronise).await;
@@ -108,7 +109,7 @@ async fn unsubscribe(call: Rc<TaskCall>, kind: Kind) -> Result<Out, Error> {
     Ok(confirmations.unwrap_or_default())
 }
 
-impl Shard {
+impl Broadcaster<'_> {
     /// Runs PUBLISH or SPUBLISH. Replies at once if no other shard has a subscriber, otherwise when those shards have
     /// answered.
     pub(super) fn publish(
@@ -126,7 +127,7 @@ impl Shard {
             self.data.log_command(client.session.database, args);
         } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
-            self.cluster.publish_on_bus(&self.env, io, kind, channel, message);
+            self.cluster.publish_on_bus(self.env, io, kind, channel, message);
         }
         if client.session.modes.in_block {
             let receivers = self.publisher().publish_now(io, kind, channel, args.get(2));
@@ -134,7 +135,7 @@ impl Shard {
         }
         let receivers = self.publisher().publish_for(io, client, kind, args);
         if receivers.is_none() {
-            backpressure::apply(&mut self.clients, io, client);
+            backpressure::apply(self.clients, io, client);
         }
         self.finish_publish(client, id, args, started, receivers);
     }
@@ -153,11 +154,13 @@ impl Shard {
                 Ok(())
             });
         }
-        self.pubsub.flush_deferred(&mut self.clients, client);
+        self.pubsub.flush_deferred(self.clients, client);
         // The number of receivers may not be known yet, so record the size of the shortest reply.
-        record_success(&self.env, &mut self.metrics, client, id, args, started, ":0\r\n".len());
+        record_success(self.env, self.metrics, client, id, args, started, ":0\r\n".len());
     }
+}
 
+impl Shard {
     pub(super) fn subscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
         if kind == Kind::ShardChannel && client.session.modes.in_block {
             return self.answer(client, id, args, |_, _, _| Err(SSUBSCRIBE_IN_MULTI_ERROR));

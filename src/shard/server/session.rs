@@ -156,7 +156,7 @@ pub(super) fn reset(shard: &mut Shard, io: &mut ShardIo, client: &mut Client, ou
     shard.stop_monitor(io, client);
     forget_block(&mut shard.batches, client);
     shard.unwatch(io, client);
-    shard.stop_tracking(io, client);
+    shard.read_tracker().stop_tracking(io, client);
     client.reset(&shard.access.users);
     unsubscribe(shard, client);
     Writer::new(out, client.session.proto).simple("RESET");

@@ -20,15 +20,12 @@ use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
+use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
-impl Shard {
-    pub(in crate::shard) fn sort_across_shards(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        self.start_call(client, id, args, move |call| sort(call, id));
-    }
-
+impl ObservedKeys<'_> {
     /// Runs `f` on this shard's keys on behalf of a task on any shard.
     fn run_for_sort_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&Env, &mut Data) -> R) -> R {
         // On a replica, a SORT that writes ignores expiry, like any write from the primary. Otherwise expired keys are
@@ -42,12 +39,18 @@ impl Shard {
             ExpiryMode::Hidden
         };
         self.data.keyspace_mut().set_expiry_mode(mode);
-        let result = f(&self.env, &mut self.data);
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
+        let result = f(self.env, self.data);
+        self.data.reset_expiry_mode(self.env, self.pauses);
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some(task.author));
         }
         result
+    }
+}
+
+impl Shard {
+    pub(in crate::shard) fn sort_across_shards(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        self.start_call(client, id, args, move |call| sort(call, id));
     }
 }
 
@@ -82,6 +85,7 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
         check(shard)?;
         let loaded = shard
+            .observed_keys()
             .run_for_sort_task(io, task, |env, data| query.load(&mut data.view(task.database, env.now, false), &key));
         loaded.map(|elements| (query, elements))
     });
@@ -120,7 +124,7 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let done = call.on(slots.shard_of_key(&destination), move |shard, io| {
         check(shard)?;
         let mut outcome = Ok(());
-        let changed = shard.run_for_sort_task(io, task, |env, data| {
+        let changed = shard.observed_keys().run_for_sort_task(io, task, |env, data| {
             data.write_unlogged(task.database, env.now, |ctx| outcome = store(ctx, &destination, &result))
         });
         outcome.map(|()| (changed, destination, result))
@@ -167,7 +171,7 @@ async fn values_of(
         }
         let pattern = pattern.clone();
         let answer = call.on(shard, move |shard, io| {
-            shard.run_for_sort_task(io, task, |env, data| {
+            shard.observed_keys().run_for_sort_task(io, task, |env, data| {
                 look_up_all(&mut data.view(task.database, env.now, false), &pattern, elements.elements())
             })
         });

@@ -227,7 +227,7 @@ impl World {
     pub(super) fn run_tasks(&mut self, core: usize) -> bool {
         let any = testing::run_tasks(&self.cores[core]);
         self.with(core, |shard, io| {
-            shard.close_log(io);
+            shard.log_sender().close_log(io);
             testing::flush(io);
         });
         self.take_log();
@@ -327,7 +327,7 @@ impl World {
 
     pub(super) fn expire(&self, core: usize) {
         let now_ms = self.now_ms;
-        self.with(core, |shard, io| while shard.expire_some(io, now_ms, 1000) {});
+        self.with(core, |shard, io| while shard.observed_keys().expire_some(io, now_ms, 1000) {});
     }
 
     // Inspecting the final state
@@ -356,7 +356,7 @@ impl World {
         replica.now_ms = self.now_ms;
         replica.with(0, |shard, io| {
             shard.become_replica(io);
-            shard.set_link_up(true);
+            shard.mode_switch().set_link_up(true);
         });
         assert!(self.log.keys().copied().eq(0..self.log.len() as u64), "numbers without gaps");
         let (mut stream, mut selected) = (Vec::new(), 0);

@@ -344,7 +344,7 @@ impl Shard {
             self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now.steady_ms) {
-            self.unpause();
+            self.mode_switch().unpause();
         }
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         io.tick_again();

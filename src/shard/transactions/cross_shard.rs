@@ -205,7 +205,7 @@ impl Shard {
         checkout.ticket = ticket;
         checkout.has_blocked_clients =
             !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.transactions.may_wake_client(key));
-        checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
+        checkout.watch_failed = !checkout.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
         if from != self.env.id {
             self.lend(io, &mut checkout);
         }
@@ -235,7 +235,7 @@ impl Shard {
         checkout.put_back(self.data.keyspace_mut());
         self.data.reply_gate_mut().note_returned(&checkout);
         if !checkout.changes.is_empty() {
-            self.process_returned_changes(io, &checkout);
+            self.observed_keys().process_returned_changes(io, &checkout);
         }
         self.transactions.due_moves.on_check_in(&checkout);
         if let Some(name) = checkout.resumes {

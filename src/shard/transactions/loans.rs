@@ -139,7 +139,7 @@ impl Shard {
     fn lend_table(&mut self, io: &mut ShardIo, db: usize) -> (LentTable, Option<Box<tracking::Table>>) {
         // The hooks of earlier changes need the keys and their readers.
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         (self.data.keyspace_mut().lend_table(db, self.env.now.unix_ms), self.tracking.lend_table())
     }
@@ -151,7 +151,7 @@ impl Shard {
         self.on_check_in(io, loan.checkout);
         self.tracking.take_back_table(*readers);
         if !self.tracking.table().is_empty() {
-            self.on_tracking_table_grown();
+            self.read_tracker().on_tracking_table_grown();
         }
     }
 }

@@ -202,7 +202,7 @@ impl Shard {
         if is_locked || running.may_outgrow {
             return self.start_block_transaction(io, client, watched, needs);
         }
-        let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
+        let broken = !watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
         self.forget_watched(io, watched);
         if needs == Needs::RemoteReplies {
             // The MULTI block will wait for replies from other shards, so pause the client's later commands as for a
@@ -438,7 +438,7 @@ impl Shard {
     /// Decides whether a MULTI block sent by another shard may run, and records the verdict in the batch.
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
-        let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
+        let broken = !block.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
         let traits = traits_of(&self.env, &batch.requests);
         block.verdict = decide_verdict(&self.env, self.gates, &self.cluster, &mut self.data, batch, traits, broken);

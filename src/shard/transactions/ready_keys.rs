@@ -21,6 +21,7 @@ use super::due_moves::{hold_until_check_in, may_wake_move};
 use super::in_progress::Work;
 use super::rounds::ReadyKeys;
 use crate::commands::blocking::ValueView;
+use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::limits::READERS_PER_VISIT;
 use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, Plan, lock_key};
@@ -62,11 +63,11 @@ impl Serving {
     }
 }
 
-impl Shard {
+impl ObservedKeys<'_> {
     /// Starts a round for each stream in which a pending entry has become idle enough for a blocked XREADGROUP ...
     /// CLAIM. A locked stream is left for the next call.
     pub(in crate::shard) fn wake_claiming_readers(&mut self) {
-        if self.pauses.is_data_frozen(&self.transactions) {
+        if self.pauses.is_data_frozen(self.transactions) {
             return;
         }
         for name in self.transactions.waiters.timed_keys() {
@@ -83,7 +84,9 @@ impl Shard {
             }
         }
     }
+}
 
+impl Shard {
     /// Continues offering a ready key to its blocked clients: serves the next client if it is local, lends the key to
     /// that client's shard otherwise, or stops if no client is left to serve.
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
@@ -224,7 +227,7 @@ impl Shard {
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(self.data.keyspace_mut());
         self.data.reply_gate_mut().note_returned(&offer.checkout);
-        self.process_returned_changes(io, &offer.checkout);
+        self.observed_keys().process_returned_changes(io, &offer.checkout);
         if offer.postponed {
             return self.end_round(offer.name);
         }

@@ -7,6 +7,7 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
+use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::server::keys::replace_databases;
 use crate::shard::{Notice, Shard, ShardIo};
@@ -15,6 +16,41 @@ use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode};
 use crate::transaction::watch::{WatchList, Watched};
 use crate::types::numbers::parse_i64;
+
+impl ObservedKeys<'_> {
+    fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
+        // First remove watched keys that have expired in either database, or the swap would count them as changed.
+        // Inside a MULTI block no keys are removed, so in that case expired keys do count as changed.
+        for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
+            self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now.unix_ms);
+            self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now.unix_ms);
+        }
+        if !self.data.keyspace().changes.is_empty() {
+            self.process_key_changes(io, None);
+        }
+        self.transactions.touch_watched_keys(self.data.keyspace(), a, Some(b));
+        self.transactions.touch_watched_keys(self.data.keyspace(), b, Some(a));
+        self.data.keyspace_mut().swap_db(a, b);
+        self.data.own_expiries_mut().move_databases(|db| match db {
+            _ if db == a => Some(b),
+            _ if db == b => Some(a),
+            _ => Some(db),
+        });
+        self.rounds().database_changed(a);
+        self.rounds().database_changed(b);
+    }
+
+    /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
+    pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
+        let gone =
+            self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now.unix_ms);
+        if !self.data.keyspace().changes.is_empty() {
+            self.process_key_changes(io, None);
+        }
+        let is_stored = || self.data.keyspace().has_hash(watched.db, watched.hash);
+        (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched, is_stored)
+    }
+}
 
 impl Shard {
     // On the client's shard
@@ -77,7 +113,7 @@ impl Shard {
             watched.expired = due && self.data.keyspace().has_hash(watched.db, watched.hash);
         }
         if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
+            self.observed_keys().process_key_changes(io, None);
         }
         for watched in keys {
             watched.version = self.transactions.watches.watch(watched.db, watched.hash);
@@ -90,39 +126,6 @@ impl Shard {
         if self.transactions.watches.is_empty() {
             self.set_gates();
         }
-    }
-
-    /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
-    pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
-        let gone =
-            self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now.unix_ms);
-        if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
-        }
-        let is_stored = || self.data.keyspace().has_hash(watched.db, watched.hash);
-        (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched, is_stored)
-    }
-
-    fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
-        // First remove watched keys that have expired in either database, or the swap would count them as changed.
-        // Inside a MULTI block no keys are removed, so in that case expired keys do count as changed.
-        for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
-            self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now.unix_ms);
-            self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now.unix_ms);
-        }
-        if !self.data.keyspace().changes.is_empty() {
-            self.process_key_changes(io, None);
-        }
-        self.transactions.touch_watched_keys(self.data.keyspace(), a, Some(b));
-        self.transactions.touch_watched_keys(self.data.keyspace(), b, Some(a));
-        self.data.keyspace_mut().swap_db(a, b);
-        self.data.own_expiries_mut().move_databases(|db| match db {
-            _ if db == a => Some(b),
-            _ if db == b => Some(a),
-            _ => Some(db),
-        });
-        self.rounds().database_changed(a);
-        self.rounds().database_changed(b);
     }
 }
 
@@ -197,7 +200,7 @@ pub(crate) async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     if a == b {
         call.here(|shard, _| shard.data.log_call(&mut shard.clients, &call));
     } else {
-        replace_databases(&call, move |shard, io| shard.swap_databases(io, a, b)).await;
+        replace_databases(&call, move |shard, io| shard.observed_keys().swap_databases(io, a, b)).await;
     }
     call.unlock(lock);
     call.ok()

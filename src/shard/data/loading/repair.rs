@@ -17,6 +17,7 @@ use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_LOGGED_BYTES_PER_STEP;
 use crate::shard::mesh::tasks::{ask_control, on_all};
+use crate::shard::modes::ModeSwitch;
 use crate::shard::role::Loading;
 use crate::shard::{Shard, ShardIo};
 
@@ -57,7 +58,7 @@ impl StepLog {
 /// executor before the end of the barrier.
 pub(crate) async fn install_repair(core: &Rc<Core<Shard>>, id: u64, mut logs: bool) {
     loop {
-        let steps = on_all(core, move |shard, _| shard.install_some_of_repair(id, logs)).await;
+        let steps = on_all(core, move |shard, _| shard.mode_switch().install_some_of_repair(id, logs)).await;
         let has_more = steps.iter().any(|(has_more, _)| *has_more);
         if logs {
             let commands = steps.into_iter().map(|(_, commands)| commands).collect();
@@ -70,7 +71,7 @@ pub(crate) async fn install_repair(core: &Rc<Core<Shard>>, id: u64, mut logs: bo
     }
 }
 
-impl Shard {
+impl ModeSwitch<'_> {
     /// Installs a part of repair `id`. Returns whether more is left, and the commands if it `logs` and has room for them.
     fn install_some_of_repair(&mut self, id: u64, logs: bool) -> (bool, Option<LogBatch>) {
         let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return (false, None) };
@@ -86,10 +87,10 @@ impl Shard {
     }
 
     /// Ends repair `id` after its last step on all shards.
-    pub(crate) fn finish_repair(&mut self, io: &mut ShardIo, id: u64) {
+    pub(in crate::shard) fn finish_repair(&mut self, io: &mut ShardIo, id: u64) {
         rare_path!("a replica is repaired");
         if let Some(load) = self.data.load.take_if(|load| load.id == id) {
-            install_libraries(&self.env, load.libraries);
+            install_libraries(self.env, load.libraries);
             self.serve_loaded_data(io, id);
         }
     }

@@ -314,10 +314,15 @@ impl Shard {
         };
         let response = self.run_handler(&call, args, out);
         if !self.data.keyspace().changes.is_empty() {
-            self.process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
+            self.observed_keys().process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
         }
         if call.tracks {
-            self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
+            self.read_tracker().remember_reads(
+                io,
+                &call,
+                args,
+                Reader::new(from, request.origin.socket, request.origin.sequence),
+            );
         }
         if from == CONTROL {
             // The client's shard normally records the statistics. This command came from the control executor, which

@@ -2,9 +2,17 @@
 //! branch.
 
 use crate::base::write_waits::WaitReason;
-use crate::shard::Shard;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
 use crate::shard::data::eviction::enforces_maxmemory;
 use crate::shard::data::key_changes::has_key_change_hooks;
+use crate::shard::failover::Failover;
+use crate::shard::push::monitor::Monitors;
+use crate::shard::push::tracking::Tracking;
+use crate::shard::rebalance::slot_moves::SlotMoves;
+use crate::shard::transactions::Transactions;
+use crate::shard::{Env, Shard};
 use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
@@ -64,15 +72,29 @@ impl Gates {
     }
 }
 
-impl Shard {
+/// The gates, and the parts whose state they summarise.
+pub(in crate::shard) struct GateKeeper<'a> {
+    pub env: &'a Env,
+    pub gates: &'a mut Gates,
+    pub data: &'a mut Data,
+    pub transactions: &'a Transactions,
+    pub client_memory: &'a ClientMemory,
+    pub pauses: &'a Pauses,
+    pub tracking: &'a Tracking,
+    pub monitors: &'a Monitors,
+    pub failover: &'a Failover,
+    pub slot_moves: &'a SlotMoves,
+}
+
+impl GateKeeper<'_> {
     /// Recomputes the gates (the flags that enable rarely needed checks) from the shard's state.
-    pub(crate) fn set_gates(&mut self) {
-        self.gates = Gates {
+    pub(in crate::shard) fn recompute(&mut self) {
+        *self.gates = Gates {
             monitors: self.monitors.any(),
             tracking: self.tracking.client_count() > 0,
             paused: self.pauses.is_paused(),
             import_mode: self.env.config.import_mode,
-            memory_limit: enforces_maxmemory(&self.env),
+            memory_limit: enforces_maxmemory(self.env),
             full: self.gates.full,
             large_replies: self.client_memory.large_replies.any(),
             tier: tier::get().is_some(),
@@ -88,9 +110,28 @@ impl Shard {
         };
         self.data.reply_gate_mut().is_on = self.gates.holds_replies;
         self.data.limit_growth(if self.gates.memory_limit { self.env.config.maxmemory } else { 0 });
-        let watches = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
+        let watches = has_key_change_hooks(self.env, self.transactions, self.tracking);
         let changes = &mut self.data.keyspace_mut().changes;
         changes.set_recording(watches);
         changes.details = self.env.config.notify_keyspace_events.details();
+    }
+}
+
+impl Shard {
+    /// Recomputes the gates after a change to the state that they summarise.
+    pub(crate) fn set_gates(&mut self) {
+        let mut keeper = GateKeeper {
+            env: &self.env,
+            gates: &mut self.gates,
+            data: &mut self.data,
+            transactions: &self.transactions,
+            client_memory: &self.client_memory,
+            pauses: &self.pauses,
+            tracking: &self.tracking,
+            monitors: &self.monitors,
+            failover: &self.failover,
+            slot_moves: &self.slot_moves,
+        };
+        keeper.recompute();
     }
 }

@@ -56,6 +56,7 @@ mod gates;
 pub(crate) mod node_state;
 pub(crate) mod redirect;
 
+pub(in crate::shard) use gates::GateKeeper;
 pub(crate) use gates::Gates;
 use redirect::redirect_error;
 use tracing::warn;

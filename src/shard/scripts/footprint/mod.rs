@@ -372,7 +372,11 @@ impl Shard {
         for effect in footprint.deferred_effects.drain(..) {
             match effect {
                 Effect::KeyChanges(changes) => {
-                    self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
+                    self.observed_keys().process_changes(
+                        io,
+                        &changes,
+                        Some((invocation.client_shard, invocation.origin.socket)),
+                    );
                     self.data.keyspace_mut().changes.recycle(changes);
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
@@ -400,7 +404,9 @@ impl Shard {
                 Effect::MonitorLine(line) => {
                     self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &line)
                 }
-                Effect::TrackedRead(call, args, reader) => self.remember_reads(io, &call, &args.args(), reader),
+                Effect::TrackedRead(call, args, reader) => {
+                    self.read_tracker().remember_reads(io, &call, &args.args(), reader)
+                }
             }
         }
     }

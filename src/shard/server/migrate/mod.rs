@@ -211,7 +211,7 @@ async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
     for (owner, keys) in group_by_shard(call, keys.clone()) {
         let deleted = call.on(owner, move |shard, io| {
             delete_migrated(&shard.env, &mut shard.data, database, &keys);
-            shard.process_key_changes(io, Some(author));
+            shard.observed_keys().process_key_changes(io, Some(author));
         });
         deleted.await.ok_or(SHUTTING_DOWN)?;
     }
