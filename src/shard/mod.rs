@@ -221,9 +221,12 @@ impl Service for Shard {
             Message::Replies(batch) => self.deliver_replies(io, batch),
             Message::BundlesPending => self.transactions.locks.incoming.on_notification(),
             Message::BundleFinished(bundle) => self.on_bundle_finished(io, bundle),
-            Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
-            Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
-            Message::CheckIn(checkout) => self.on_check_in(io, checkout),
+            Message::CheckOut(checkout) => self.transactor().on_check_out(io, from, checkout),
+            Message::CheckedOut(checkout) => {
+                let whole_node = self.transactor().on_checked_out(io, from, checkout);
+                self.pass_on_whole_node(io, whole_node);
+            }
+            Message::CheckIn(checkout) => self.lender().on_check_in(io, checkout),
             Message::PublicationsPending => self.publisher().on_publications_pending(io, from),
             Message::Published(batch) => self.pubsub.on_published(&self.env, &mut self.clients, batch),
             Message::InvalidationsPending => {}

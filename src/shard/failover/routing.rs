@@ -261,7 +261,7 @@ impl Shard {
             }
             forget_block(&mut self.batches, client);
         }
-        self.unwatch(io, client);
+        self.watcher().unwatch(io, client);
         self.failover.needs_check = true;
         self.failover.mark_due(client.socket);
         true

@@ -239,17 +239,11 @@ impl Shard {
                 self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
             }
             Notice::TransactionIsStuck(transaction, script) => {
-                self.on_transaction_blocked_by_script(io, transaction, &script)
+                self.transactions.on_blocked_by_script(&self.env, io, transaction, &script)
             }
-            Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
-            Notice::Blocked(requests) => {
-                self.transactions.register_waiter(requests);
-                self.set_gates();
-            }
-            Notice::Unblocked(waiter) => {
-                self.transactions.remove_waiter(waiter);
-                self.set_gates();
-            }
+            Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.watcher().unwatch_here(watched)),
+            Notice::Blocked(requests) => self.waits().register_waiter(requests),
+            Notice::Unblocked(waiter) => self.waits().remove_waiter(waiter),
             Notice::MovesServed => {}
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),

@@ -30,7 +30,6 @@ use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::table::ClientTable;
 use crate::tracking::Reader;
-use crate::transaction::checkout::CheckOut;
 
 impl PubSub {
     /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the
@@ -196,18 +195,6 @@ impl Shard {
         {
             io.tick_again();
         }
-    }
-
-    /// Adds the tracking clients that have read the lent keys to `checkout` (a request to lock and borrow keys), so
-    /// that the borrowing shard can send them invalidations.
-    #[cold]
-    pub(super) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        // Process pending changes first. If a key has just expired, its readers are notified now and are not lent, so
-        // the borrowing shard does not notify them again.
-        if !self.data.keyspace().changes.is_empty() {
-            self.observed_keys().process_key_changes(io, None);
-        }
-        self.tracking.lend_readers(checkout);
     }
 
     #[inline]

@@ -216,7 +216,7 @@ impl Shard {
     pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
         self.slot_mover().enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
-        self.forget_watched(io, unwatched);
+        self.watcher().forget_watched(io, unwatched);
         for waiter in std::mem::take(&mut self.slot_moves.unblocked) {
             self.notify_all(io, || Notice::Unblocked(waiter));
         }

@@ -165,7 +165,9 @@ pub(crate) async fn lock_all(core: &Rc<Core<Shard>>) -> Option<usize> {
 async fn lock_all_unless_busy(core: &Rc<Core<Shard>>) -> Option<Result<usize, Error>> {
     let (sender, receiver) = core.tasks.oneshot();
     let shards: Vec<usize> = (0..core.with(|shard, _| shard.env.shards())).collect();
-    core.with(|shard, io| shard.lock_all(io, &shards, NO_CLIENT, Mode::Exclusive, CombinedFlags::default(), sender));
+    core.with(|shard, io| {
+        shard.transactor().lock_all(io, &shards, NO_CLIENT, Mode::Exclusive, CombinedFlags::default(), sender)
+    });
     receiver.await
 }
 

@@ -188,7 +188,7 @@ impl Shard {
             Order::DropSlots(slots) => self.slot_remover().begin_removal(io, &slots),
             Order::BusMessages(messages) => self.broadcaster().on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => record_wait_number(&mut self.clients, io, who, number),
-            Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
+            Order::WaitEnded { who, acknowledged } => self.waits().end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
             Order::AdoptUsers => group_users::start_adoption(&self.env),
             Order::AdoptEvents => group_events::start_adoption(&self.env),

@@ -313,7 +313,7 @@ impl Shard {
     /// Requests the declared keys of a script that has not started.
     fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
         let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
-        self.join_run(io, Some(client.socket), plan, Work::Script(job));
+        self.transactor().join_run(io, Some(client.socket), plan, Work::Script(job));
     }
 
     /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys. Returns

@@ -27,7 +27,7 @@ use crate::shard::limits::{SCRIPT_CONFLICTS, SCRIPT_LONG_AFTER};
 use crate::shard::mesh::tasks::sync_with_live;
 use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::{BusyScript, ScriptKind};
-use crate::shard::{Env, Notice, Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 
@@ -302,9 +302,9 @@ impl Shard {
         let shares_keys =
             expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(&self.env);
         match scope {
-            Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
-            Scope::DeclaredKeys if shares_keys => _ = self.join_run(io, None, plan, Work::Script(job)),
-            Scope::DeclaredKeys => _ = self.begin_transaction(io, plan, Work::Script(job)),
+            Scope::WholeNode => _ = self.transactor().begin_whole_node(io, plan, Work::Script(job)),
+            Scope::DeclaredKeys if shares_keys => _ = self.transactor().join_run(io, None, plan, Work::Script(job)),
+            Scope::DeclaredKeys => _ = self.transactor().begin_transaction(io, plan, Work::Script(job)),
         }
     }
 
@@ -313,7 +313,7 @@ impl Shard {
         if let Need::Keys(fetch) = need {
             self.metrics.stats.counters.script_fetches += 1;
             job.awaits = Some(Awaited::Keys(attempt, fetch.keys));
-            self.begin_transaction(io, fetch.plan, Work::Script(job));
+            self.transactor().begin_transaction(io, fetch.plan, Work::Script(job));
             return;
         }
         if matches!(need, Need::Turn) {
@@ -406,7 +406,7 @@ impl Shard {
             }
             let script = BusyScript::new(kind, job.busy_token.get_or_insert_default());
             for (shard, ticket) in locks {
-                self.notify(io, shard, Notice::LockIsBusy(ticket, script.clone()));
+                self.transactions.mark_lock_busy(&self.env, io, shard, ticket, &script);
             }
         }
         // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys queue

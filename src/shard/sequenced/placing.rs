@@ -168,7 +168,7 @@ impl Shard {
         if is_paused_for(&self.gates, first.traits) {
             return self.sequenced.postponed.extend([first, rest]);
         }
-        self.begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
+        self.transactor().begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
         io.tick_again();
     }
 

@@ -262,7 +262,7 @@ async fn check_out(core: &Rc<Core<Shard>>, plan: Plan) -> Option<usize> {
     let (sender, receiver) = core.tasks.oneshot();
     core.with(|shard, io| {
         let socket = shard.replication.applier.socket(io);
-        shard.begin_transaction(io, plan, Work::Task { socket, sender, traits: CombinedFlags::default() });
+        shard.transactor().begin_transaction(io, plan, Work::Task { socket, sender, traits: CombinedFlags::default() });
         io.tick_again();
     });
     let Ok(number) = receiver.await? else { unreachable!("the primary's stream is never refused") };

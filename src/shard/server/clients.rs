@@ -293,7 +293,7 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 async fn unblock(call: Rc<TaskCall>) -> Result<Out, Error> {
     let UnblockRequest { id, reason } = UnblockRequest::parse(&call.args())?;
-    let unblocked = call.on_all_clients(move |shard, io| shard.unblock(io, id, reason)).await;
+    let unblocked = call.on_all_clients(move |shard, io| shard.waits().unblock(io, id, reason)).await;
     call.int(i64::from(unblocked.contains(&true)))
 }
 

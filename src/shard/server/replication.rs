@@ -192,7 +192,7 @@ impl Shard {
         };
         // As in Redis, a client that has not written has nothing to wait for.
         let target = if client.wrote { self.log_sender().wait_target_for_all_writes(io) } else { WaitFor::Nothing };
-        let who = self.wait_for_replicas(io, client, id, args, on_timeout);
+        let who = self.waits().wait_for_replicas(io, client, id, args, on_timeout);
         send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 }

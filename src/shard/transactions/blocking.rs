@@ -13,8 +13,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::Transactions;
 use super::due_moves::keys_of_move;
+use super::{Rounds, Transactions};
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
@@ -22,15 +22,26 @@ use crate::commands::{Error, Handler};
 use crate::keyspace::{Hasher, Kind};
 use crate::observe::stats::CallResult;
 use crate::resp::Args;
-use crate::runtime::Core;
+use crate::runtime::{Core, SocketId};
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::{Acknowledged, ControlRequest};
+use crate::shard::data::Data;
+use crate::shard::failover::Failover;
 use crate::shard::pipeline::admission::redirect::redirect_error;
+use crate::shard::pipeline::admission::{GateKeeper, Gates};
 use crate::shard::pipeline::call::Call;
+use crate::shard::pipeline::fairness::Fairness;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::monitor::Monitors;
 use crate::shard::push::pubsub::PubSub;
-use crate::shard::{Env, Notice, Shard, ShardIo, send_to_control};
+use crate::shard::push::tracking::Tracking;
+use crate::shard::rebalance::client_moves::ClientMoves;
+use crate::shard::rebalance::slot_moves::SlotMoves;
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice, send_to_control};
 use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
 
@@ -79,40 +90,26 @@ pub(crate) fn record_wait_number(clients: &mut ClientTable, io: &mut ShardIo, wa
     }
 }
 
-impl Transactions {
-    /// Adds a blocked command to the wait queues of its keys, on the shard that owns them. The caller must then call
-    /// `Shard::set_gates`.
-    pub(crate) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
-        for WaitRequest { turn, name, key, want } in requests {
-            self.waiters.wait(name, &key, turn, want);
-        }
-    }
-
-    /// Removes a blocked command from the wait queues of its keys, on the shard that owns them. The caller must then
-    /// call `Shard::set_gates`.
-    pub(crate) fn remove_waiter(&mut self, waiter: Waiter) {
-        self.waiters.leave(waiter);
-    }
+/// Begins and ends the waits of blocked clients. It never runs their commands.
+pub(in crate::shard) struct Waits<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a mut Transactions,
+    clients: &'a mut ClientTable,
+    client_memory: &'a ClientMemory,
+    fairness: &'a mut Fairness,
+    moves: &'a mut ClientMoves,
+    pauses: &'a Pauses,
+    pubsub: &'a mut PubSub,
+    tracking: &'a Tracking,
+    monitors: &'a Monitors,
+    failover: &'a Failover,
+    metrics: &'a mut Metrics,
+    slot_moves: &'a mut SlotMoves,
 }
 
-impl Shard {
-    /// Runs a command that may block. All its keys must be available on this shard, without lock conflicts.
-    pub(in crate::shard) fn execute_blocking(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        call: &Call,
-        args: &Args<'_>,
-    ) {
-        let response = self.run_here(io, client, call, args);
-        match self.data.blocking_mut().block.take() {
-            Some(block) => {
-                self.start_waiting(io, client, call, args, block, response.nanoseconds);
-            }
-            None => self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response),
-        }
-    }
-
+impl Waits<'_> {
     /// Blocks a client. The locks on its keys are still held, so no change to them is missed.
     fn start_waiting(
         &mut self,
@@ -124,9 +121,13 @@ impl Shard {
         nanoseconds: u64,
     ) -> Waiter {
         let waiter = self.transactions.blocked.insert(self.env.id, client.socket, block.until_ms);
-        let requests = wait_requests(&self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
+        let requests = wait_requests(self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
-            self.notify(io, shard, Notice::Blocked(requests));
+            if shard == self.env.id {
+                self.register_waiter(requests);
+            } else {
+                post_notice(io, shard, Notice::Blocked(requests));
+            }
         }
         let blocked = client.blocked.insert(Box::new(Blocked {
             waiter,
@@ -147,7 +148,7 @@ impl Shard {
         client.paused_by.add(PauseReason::BLOCKED);
         // Schedule the client, so that a hang-up in the meantime is noticed.
         self.clients.schedule(client.socket);
-        self.transactions.blocked.set_timer(&self.env, &self.pauses);
+        self.transactions.blocked.set_timer(self.env, self.pauses);
         waiter
     }
 
@@ -168,9 +169,8 @@ impl Shard {
 
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
     /// stopped being a primary.
-    pub(crate) fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
-        self.with_connection(waiter.socket, |shard, connection| {
-            let client = &mut connection.client;
+    pub(in crate::shard) fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
+        self.with_client(waiter.socket, |waits, client| {
             let Some(blocked) = client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter) else { return };
             blocked.ack_wait_id = None;
             let Acknowledged { replicas, local, file_is_gone } = acknowledged.unwrap_or_default();
@@ -182,14 +182,14 @@ impl Shard {
                 None => Some(ROLE_CHANGED),
                 Some(_) => file_is_gone.then_some(AOF_DISABLED_ERROR),
             };
-            shard.abort_wait(io, client, error);
+            waits.abort_wait(io, client, error);
         });
     }
 
     /// Unregisters a client's blocked command and returns it.
     pub(in crate::shard) fn end_waiting(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Blocked>> {
         let blocked = client.blocked.take()?;
-        self.moves.on_wait_ended(&self.env, &mut self.fairness, io, client);
+        self.moves.on_wait_ended(self.env, self.fairness, io, client);
         let waiter = blocked.waiter;
         if let Some(number) = blocked.ack_wait_id {
             send_to_control(io, ControlRequest::WaitOver(number));
@@ -205,12 +205,123 @@ impl Shard {
         let args = blocked.args.args();
         let owners: ShardSet = blocked.keys.clone().map(|key| self.env.slots.shard_of_key(args.get(key))).collect();
         for shard in owners.iter() {
-            self.notify(io, shard, Notice::Unblocked(waiter));
+            if shard == self.env.id {
+                self.remove_waiter(waiter);
+            } else {
+                post_notice(io, shard, Notice::Unblocked(waiter));
+            }
         }
         Some(blocked)
     }
 
-    // Serving
+    /// Ends a client's wait with its timeout reply, or with an error. Returns whether it was blocked.
+    fn abort_wait(&mut self, io: &mut ShardIo, client: &mut Client, error: Option<Error>) -> bool {
+        let Some(blocked) = self.end_waiting(io, client) else { return false };
+        let start = client.reply_start();
+        let at_timeout = blocked.at_timeout;
+        let failed = error.is_some();
+        if self.gates.holds_replies && !failed && !blocked.keys.is_empty() {
+            // The timeout reply says that the keys are still empty.
+            client.output.hold |= Hold::LEASE;
+        }
+        self.clients.reply(&mut self.metrics.stats, client, |out| match error {
+            Some(error) => Err(error),
+            None => {
+                at_timeout.write(out);
+                Ok(())
+            }
+        });
+        drop_reply_if_muted(self.clients, self.pubsub, client, start);
+        let result = if failed { CallResult::Failed } else { CallResult::Ok };
+        self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
+        if self.metrics.charge_and_should_observe(blocked.nanoseconds) {
+            self.metrics.observe(self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
+        }
+        self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
+        true
+    }
+
+    /// Runs CLIENT UNBLOCK for a client, if it is on this shard. Returns whether it was blocked.
+    pub(in crate::shard) fn unblock(&mut self, io: &mut ShardIo, id: i64, reason: UnblockReason) -> bool {
+        let found = self.clients.iter().find(|connection| connection.client.id as i64 == id);
+        let Some(socket) = found.map(|connection| connection.client.socket) else { return false };
+        let error = match reason {
+            UnblockReason::Timeout => None,
+            UnblockReason::Error => Some(UNBLOCKED),
+        };
+        self.with_client(socket, |waits, client| waits.abort_wait(io, client, error)).unwrap_or(false)
+    }
+
+    /// Finishes serving the clients that are blocked on a key of this shard.
+    pub(super) fn end_round(&mut self, name: KeyId) {
+        if self.rounds().end(name) && self.transactions.waiters.is_empty() {
+            self.set_gates();
+        }
+    }
+
+    /// Adds a blocked command to the wait queues of its keys, on the shard that owns them.
+    pub(in crate::shard) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
+        for WaitRequest { turn, name, key, want } in requests {
+            self.transactions.waiters.wait(name, &key, turn, want);
+        }
+        self.set_gates();
+    }
+
+    /// Removes a blocked command from the wait queues of its keys, on the shard that owns them.
+    pub(in crate::shard) fn remove_waiter(&mut self, waiter: Waiter) {
+        self.transactions.waiters.leave(waiter);
+        self.set_gates();
+    }
+
+    /// Runs `f` on a client. Returns `None` if the client has disconnected.
+    fn with_client<R>(&mut self, socket: SocketId, f: impl FnOnce(&mut Self, &mut Client) -> R) -> Option<R> {
+        let mut connection = self.clients.remove(socket)?;
+        let result = f(self, &mut connection.client);
+        self.clients.insert(connection);
+        Some(result)
+    }
+
+    #[inline]
+    fn rounds(&mut self) -> Rounds<'_> {
+        let counters = &mut self.metrics.stats.counters;
+        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
+    }
+
+    #[inline]
+    fn set_gates(&mut self) {
+        let mut keeper = GateKeeper {
+            env: self.env,
+            gates: self.gates,
+            data: self.data,
+            transactions: self.transactions,
+            client_memory: self.client_memory,
+            pauses: self.pauses,
+            tracking: self.tracking,
+            monitors: self.monitors,
+            failover: self.failover,
+            slot_moves: self.slot_moves,
+        };
+        keeper.recompute();
+    }
+}
+
+impl Shard {
+    /// Runs a command that may block. All its keys must be available on this shard, without lock conflicts.
+    pub(in crate::shard) fn execute_blocking(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) {
+        let response = self.run_here(io, client, call, args);
+        match self.data.blocking_mut().block.take() {
+            Some(block) => {
+                self.waits().start_waiting(io, client, call, args, block, response.nanoseconds);
+            }
+            None => self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response),
+        }
+    }
 
     /// Reruns a local client's command, if it is still blocked, now that an awaited key is ready and available on this
     /// shard.
@@ -235,7 +346,7 @@ impl Shard {
             && let Err(error) = self.authorizer().authorize(io, client, id, &blocked.args.args())
         {
             client.blocked = Some(blocked);
-            self.end_waiting(io, client);
+            self.waits().end_waiting(io, client);
             self.reject(io, client, id, &error);
             drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
             return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
@@ -250,52 +361,11 @@ impl Shard {
         if still_blocked {
             return;
         }
-        if let Some(blocked) = self.end_waiting(io, client) {
+        if let Some(blocked) = self.waits().end_waiting(io, client) {
             self.metrics.record_run(&self.env, &mut self.clients, client, id, &blocked.args.args(), &response);
         }
         drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
         self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
-    }
-
-    // Timeouts and cancellation
-
-    /// Ends a client's wait with its timeout reply, or with an error. Returns whether it was blocked.
-    fn abort_wait(&mut self, io: &mut ShardIo, client: &mut Client, error: Option<Error>) -> bool {
-        let Some(blocked) = self.end_waiting(io, client) else { return false };
-        let start = client.reply_start();
-        let at_timeout = blocked.at_timeout;
-        let failed = error.is_some();
-        if self.gates.holds_replies && !failed && !blocked.keys.is_empty() {
-            // The timeout reply says that the keys are still empty.
-            client.output.hold |= Hold::LEASE;
-        }
-        self.clients.reply(&mut self.metrics.stats, client, |out| match error {
-            Some(error) => Err(error),
-            None => {
-                at_timeout.write(out);
-                Ok(())
-            }
-        });
-        drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
-        let result = if failed { CallResult::Failed } else { CallResult::Ok };
-        self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
-        if self.metrics.charge_and_should_observe(blocked.nanoseconds) {
-            self.metrics.observe(&self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
-        }
-        self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
-        true
-    }
-
-    /// Runs CLIENT UNBLOCK for a client, if it is on this shard. Returns whether it was blocked.
-    pub(in crate::shard) fn unblock(&mut self, io: &mut ShardIo, id: i64, reason: UnblockReason) -> bool {
-        let found = self.clients.iter().find(|connection| connection.client.id as i64 == id);
-        let Some(socket) = found.map(|connection| connection.client.socket) else { return false };
-        let error = match reason {
-            UnblockReason::Timeout => None,
-            UnblockReason::Error => Some(UNBLOCKED),
-        };
-        self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, error))
-            .unwrap_or(false)
     }
 
     /// Unblocks all clients because the node is becoming a replica. They are redirected, or get an error and are
@@ -308,10 +378,10 @@ impl Shard {
                 if let Some(redirect) = flags.and_then(|flags| {
                     redirect_error(&shard.env, shard.replication.primary.as_ref(), &connection.client, flags)
                 }) {
-                    shard.abort_wait(io, &mut connection.client, Some(redirect));
+                    shard.waits().abort_wait(io, &mut connection.client, Some(redirect));
                     return;
                 }
-                shard.abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
+                shard.waits().abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
                 shard.clients.end(&mut connection.client);
             });
         }
@@ -322,7 +392,7 @@ impl Shard {
         for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
                 if let Err(error) = shard.cluster.check_blocked(&shard.env, &connection.client) {
-                    shard.abort_wait(io, &mut connection.client, Some(error));
+                    shard.waits().abort_wait(io, &mut connection.client, Some(error));
                 }
             });
         }
@@ -334,20 +404,41 @@ impl Shard {
         self.end_disconnected_clients(io, &sockets);
     }
 
-    // Timers
-
     /// Times out the blocked clients whose deadlines have passed, and ends CLIENT PAUSE if it is over.
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
         self.read_clock();
         self.transactions.blocked.on_alarm(alarm_ms);
         while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now.steady_ms) {
-            self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
+            self.with_connection(socket, |shard, connection| {
+                shard.waits().abort_wait(io, &mut connection.client, None)
+            });
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now.steady_ms) {
             self.mode_switch().unpause();
         }
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         io.tick_again();
+    }
+
+    #[inline]
+    pub(in crate::shard) fn waits(&mut self) -> Waits<'_> {
+        Waits {
+            env: &self.env,
+            gates: &mut self.gates,
+            data: &mut self.data,
+            transactions: &mut self.transactions,
+            clients: &mut self.clients,
+            client_memory: &self.client_memory,
+            fairness: &mut self.fairness,
+            moves: &mut self.moves,
+            pauses: &self.pauses,
+            pubsub: &mut self.pubsub,
+            tracking: &self.tracking,
+            monitors: &self.monitors,
+            failover: &self.failover,
+            metrics: &mut self.metrics,
+            slot_moves: &mut self.slot_moves,
+        }
     }
 }
 

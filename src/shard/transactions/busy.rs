@@ -14,7 +14,8 @@ use crate::observe::stats::{CallResult, ShardStats};
 use crate::resp::Writer;
 use crate::session::batch::{Batch, Response, Verdict};
 use crate::session::client::PauseReason;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
+use crate::transaction::locks::Ticket;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScriptKind {
@@ -64,6 +65,37 @@ impl PartialEq for BusyScript {
     }
 }
 
+impl Transactions {
+    /// Marks a lock on any shard as held by a busy script.
+    pub(in crate::shard) fn mark_lock_busy(
+        &mut self,
+        env: &Env,
+        io: &mut ShardIo,
+        shard: usize,
+        ticket: Ticket,
+        script: &BusyScript,
+    ) {
+        if shard == env.id {
+            self.locks.mark_busy(ticket, script);
+        } else {
+            post_notice(io, shard, Notice::LockIsBusy(ticket, script.clone()));
+        }
+    }
+
+    /// Marks a transaction's locks on all shards as busy, because it waits for a busy script.
+    pub(in crate::shard) fn on_blocked_by_script(
+        &mut self,
+        env: &Env,
+        io: &mut ShardIo,
+        transaction: usize,
+        script: &BusyScript,
+    ) {
+        for (shard, ticket) in self.in_progress.tickets_of(transaction).collect::<Vec<_>>() {
+            self.mark_lock_busy(env, io, shard, ticket, script);
+        }
+    }
+}
+
 impl Shard {
     /// Refuses the work that waits for the locks of busy scripts.
     #[cold]
@@ -88,24 +120,12 @@ impl Shard {
         }
     }
 
-    /// Marks a transaction's locks on all shards as busy, because it waits for a busy script.
-    pub(in crate::shard) fn on_transaction_blocked_by_script(
-        &mut self,
-        io: &mut ShardIo,
-        transaction: usize,
-        script: &BusyScript,
-    ) {
-        for (shard, ticket) in self.transactions.in_progress.tickets_of(transaction).collect::<Vec<_>>() {
-            self.notify(io, shard, Notice::LockIsBusy(ticket, script.clone()));
-        }
-    }
-
     fn refuse_waiter(&mut self, io: &mut ShardIo, waiter: Waiter, error: Error) {
         match waiter {
             Waiter::Commands { from, mut batch } => {
                 match &mut batch.block {
                     Some(block) => {
-                        block.watched.iter().for_each(|watched| self.unwatch_here(watched));
+                        block.watched.iter().for_each(|watched| self.watcher().unwatch_here(watched));
                         block.verdict = Verdict::Refused(execabort_error_for(&error));
                     }
                     None => refuse_commands(&mut self.metrics.stats, &mut batch, &error),
@@ -115,7 +135,8 @@ impl Shard {
             Waiter::CheckOut { from, mut checkout } => {
                 self.transactions.locks.forget_check_out(from, checkout.transaction);
                 checkout.refusal = Some(error);
-                self.answer_check_out(io, from, checkout);
+                let whole_node = self.transactor().answer_check_out(io, from, checkout);
+                self.pass_on_whole_node(io, whole_node);
             }
             Waiter::Job(job) => job(self, io, Err(error)),
             Waiter::Round(_) | Waiter::SlotRemoval => unreachable!("this kind of work is never refused"),

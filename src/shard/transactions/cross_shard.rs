@@ -1,4 +1,5 @@
-//! Cross-shard commands and transactions: executes the coordinator's actions, and handles the key owners' side.
+//! Cross-shard commands and transactions. [`Transactor`] executes the coordinator's actions, and handles the key
+//! owners' side.
 //!
 //! A transaction executes on its client's shard. It is *ready* once all shards have lent the keys it needs. Ready
 //! transactions run, and waiters that were granted a lock resume, after each message and at the end of each tick
@@ -9,23 +10,45 @@
 
 use super::Transactions;
 use super::in_progress::Work;
+use super::lending::Lender;
 use super::locks::{Job, Waiter};
+use super::whole_node::WholeNodeLock;
 use crate::keyspace::ExpiryMode;
 use crate::net;
 use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
-use crate::shard::data::key_changes::has_key_change_hooks;
+use crate::shard::data::key_changes::ObservedKeys;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::push::tracking::{Invalidator, Tracking};
-use crate::shard::{Env, Message, Notice, Route, Shard, ShardIo};
+use crate::shard::replication::Replication;
+use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, KeyUse, Parts, Plan};
 use crate::transaction::coordinator::Action;
 use crate::transaction::locks::{Claims, Ticket};
 use crate::transaction::waiters::KeyId;
 
-impl Shard {
+/// Acquires and releases the keys of transactions, both as their coordinator and as the keys' owner. It only marks a
+/// transaction as ready, and never runs its work.
+pub(in crate::shard) struct Transactor<'a> {
+    pub env: &'a Env,
+    pub gates: &'a mut Gates,
+    pub data: &'a mut Data,
+    pub transactions: &'a mut Transactions,
+    pub clients: &'a mut ClientTable,
+    pub pauses: &'a Pauses,
+    pub pubsub: &'a mut PubSub,
+    pub tracking: &'a mut Tracking,
+    pub replication: &'a Replication,
+    pub metrics: &'a mut Metrics,
+}
+
+impl Transactor<'_> {
     // The coordinator's side
 
     /// Begins a transaction and returns its number on this shard.
@@ -35,15 +58,28 @@ impl Shard {
         parts: impl Into<Parts>,
         work: Work,
     ) -> usize {
-        let can_be_refused = work.can_be_refused(&self.replication);
+        let can_be_refused = work.can_be_refused(self.replication);
         let (number, actions) = self.transactions.in_progress.begin(parts.into(), work, can_be_refused);
         self.metrics.stats.counters.transactions += 1;
-        self.execute_actions(io, number, actions);
+        self.execute_actions(io, number, actions).debug_assert_unchanged();
         number
     }
 
+    /// Begins a transaction and returns its number, unless its client has been closed.
+    pub(super) fn begin_if_connected(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
+        let client = work.client();
+        if let Some(socket) = client {
+            self.clients.get(socket)?;
+        }
+        let number = self.begin_transaction(io, parts, work);
+        if let Some(connection) = client.and_then(|socket| self.clients.get_mut(socket)) {
+            connection.client.block.transaction = Some(number);
+        }
+        Some(number)
+    }
+
     /// Executes the coordinator's actions.
-    pub(super) fn execute_actions(&mut self, io: &mut ShardIo, number: usize, actions: Vec<Action>) {
+    pub(super) fn execute_actions(&mut self, io: &mut ShardIo, number: usize, actions: Vec<Action>) -> WholeNodeLock {
         for action in actions {
             match action {
                 Action::Try(shard) => self.send_check_out(io, number, shard, false),
@@ -67,11 +103,13 @@ impl Shard {
                         self.transactions.runs.on_done(run.queue);
                     }
                     if self.transactions.whole_node.on_done(number) {
-                        self.begin_next_whole_node(io);
+                        // `Done` is always the last action.
+                        return WholeNodeLock::Released;
                     }
                 }
             }
         }
+        WholeNodeLock::Unchanged
     }
 
     fn send_check_out(&mut self, io: &mut ShardIo, number: usize, shard: usize, waits: bool) {
@@ -91,42 +129,138 @@ impl Shard {
             unreachable!("only granted check-outs are checked in");
         };
         if shard == self.env.id {
-            self.on_check_in(io, checkout);
+            self.lender().on_check_in(io, checkout);
         } else {
             io.post(shard, Message::CheckIn(checkout));
         }
     }
 
     /// Handles a shard's answer to a check-out (a request to lock and borrow keys).
-    pub(in crate::shard) fn on_checked_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
+    pub(in crate::shard) fn on_checked_out(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        checkout: Box<CheckOut>,
+    ) -> WholeNodeLock {
         let number = checkout.transaction;
         if !checkout.granted {
             self.metrics.stats.counters.transactions_refused += 1;
         }
         self.data.reply_gate_mut().note_borrowed(&checkout);
         let actions = self.transactions.in_progress.on_answer(from, checkout);
-        self.execute_actions(io, number, actions);
+        self.execute_actions(io, number, actions)
     }
 
     /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
-    pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
-        self.transactions.collect_changes(&self.env, &mut self.data, &mut self.clients, &mut self.tracking, number);
-        if !self.transactions.keep_for_run(number) {
-            self.return_keys(io, number);
-        }
+    pub(in crate::shard) fn end_work(&mut self, io: &mut ShardIo, number: usize) -> WholeNodeLock {
+        self.transactions.collect_changes(self.env, self.data, self.clients, self.tracking, number);
+        if self.transactions.keep_for_run(number) { WholeNodeLock::Unchanged } else { self.return_keys(io, number) }
     }
 
     /// Returns all borrowed entries of a transaction and releases its locks.
-    pub(super) fn return_keys(&mut self, io: &mut ShardIo, number: usize) {
-        self.transactions.in_progress.reclaim_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
+    pub(super) fn return_keys(&mut self, io: &mut ShardIo, number: usize) -> WholeNodeLock {
+        self.transactions.in_progress.reclaim_borrowed(self.env, self.data, self.tracking, number);
         let actions = self.transactions.in_progress.check_in_all(number);
-        self.execute_actions(io, number, actions);
+        self.execute_actions(io, number, actions)
+    }
+
+    // The owner's side
+
+    pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, mut checkout: Box<CheckOut>) {
+        // A request that waits would keep its optional keys from other clients meanwhile.
+        let waits = checkout.waits && !checkout.required_keys().all(|key| key.is_free(self.transactions.lock_table()));
+        checkout.drop_unavailable_keys(|key| {
+            !waits && key.is_free(self.transactions.lock_table()) && !self.transactions.may_wake_client(key)
+        });
+        if checkout.locked {
+            // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
+            // expired keys instead of removing them: the block or script may have written them, so the removal must be
+            // logged with its writes.
+            self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
+            self.hand_out(io, from, None, checkout).debug_assert_unchanged();
+            self.data.reset_expiry_mode(self.env, self.pauses);
+        } else if checkout.waits {
+            self.transactions.locks.queue_check_out(self.gates, &mut self.metrics.stats.counters, from, checkout);
+        } else if let Some(ticket) = self.transactions.locks.try_acquire(&checkout.claims) {
+            self.hand_out(io, from, Some(ticket), checkout).debug_assert_unchanged();
+        } else {
+            self.answer_check_out(io, from, checkout).debug_assert_unchanged();
+        }
+        self.transactions.locks.update_gate(self.gates);
+    }
+
+    fn hand_out(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        ticket: Option<Ticket>,
+        mut checkout: Box<CheckOut>,
+    ) -> WholeNodeLock {
+        checkout.granted = true;
+        checkout.ticket = ticket;
+        checkout.has_blocked_clients =
+            !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.transactions.may_wake_client(key));
+        checkout.watch_failed = !checkout.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
+        if from != self.env.id {
+            self.lender().lend(io, &mut checkout);
+        }
+        self.answer_check_out(io, from, checkout)
+    }
+
+    pub(super) fn answer_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) -> WholeNodeLock {
+        if from == self.env.id {
+            self.on_checked_out(io, from, checkout)
+        } else {
+            io.post(from, Message::CheckedOut(checkout));
+            WholeNodeLock::Unchanged
+        }
+    }
+
+    /// Starts a command whose keys are on several shards. The client is paused until it has run.
+    pub(in crate::shard) fn start_transaction(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        plan: Plan,
+        batch: Box<Batch>,
+        may_block: bool,
+    ) {
+        client.paused_by.add(PauseReason::TRANSACTION);
+        let socket = client.socket;
+        let work = Work::Command { socket, batch };
+        client.block.transaction = if !may_block && self.gates.may_join_run(self.env, client) {
+            self.join_run(io, Some(socket), plan, work)
+        } else {
+            Some(self.begin_transaction(io, plan, work))
+        };
+    }
+
+    #[inline]
+    fn lender(&mut self) -> Lender<'_> {
+        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
+        Lender { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
+    }
+
+    #[inline]
+    fn observed_keys(&mut self) -> ObservedKeys<'_> {
+        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
+        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
+    }
+}
+
+impl Shard {
+    /// Ends the work of a transaction ([`Transactor::end_work`]), and passes on the whole-node lock if it held that.
+    pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
+        let whole_node = self.transactor().end_work(io, number);
+        self.pass_on_whole_node(io, whole_node);
     }
 
     /// Runs the work of a transaction that has acquired all its locks.
     fn run_transaction(&mut self, io: &mut ShardIo, number: usize) {
-        if self.gates.paused && self.postpone_transaction(io, number) {
-            return;
+        if self.gates.paused
+            && let Some(whole_node) = self.transactor().postpone_transaction(io, number)
+        {
+            return self.pass_on_whole_node(io, whole_node);
         }
         let broken =
             self.transactions.in_progress.accept_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
@@ -175,79 +309,6 @@ impl Shard {
         }
     }
 
-    // The owner's side
-
-    pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, mut checkout: Box<CheckOut>) {
-        // A request that waits would keep its optional keys from other clients meanwhile.
-        let waits = checkout.waits && !checkout.required_keys().all(|key| key.is_free(self.transactions.lock_table()));
-        checkout.drop_unavailable_keys(|key| {
-            !waits && key.is_free(self.transactions.lock_table()) && !self.transactions.may_wake_client(key)
-        });
-        if checkout.locked {
-            // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
-            // expired keys instead of removing them: the block or script may have written them, so the removal must be
-            // logged with its writes.
-            self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
-            self.hand_out(io, from, None, checkout);
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
-        } else if checkout.waits {
-            self.transactions.locks.queue_check_out(&mut self.gates, &mut self.metrics.stats.counters, from, checkout);
-        } else if let Some(ticket) = self.transactions.locks.try_acquire(&checkout.claims) {
-            self.hand_out(io, from, Some(ticket), checkout);
-        } else {
-            self.answer_check_out(io, from, checkout);
-        }
-        self.transactions.locks.update_gate(&mut self.gates);
-    }
-
-    fn hand_out(&mut self, io: &mut ShardIo, from: usize, ticket: Option<Ticket>, mut checkout: Box<CheckOut>) {
-        checkout.granted = true;
-        checkout.ticket = ticket;
-        checkout.has_blocked_clients =
-            !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.transactions.may_wake_client(key));
-        checkout.watch_failed = !checkout.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
-        if from != self.env.id {
-            self.lend(io, &mut checkout);
-        }
-        self.answer_check_out(io, from, checkout);
-    }
-
-    /// Fills another shard's request to borrow keys with the keys' entries, and with the CLIENT TRACKING clients that
-    /// have read them.
-    pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        checkout.collect(self.data.keyspace_mut(), self.env.now);
-        checkout.has_hooks = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
-        checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
-        if !self.tracking.table().is_empty() {
-            self.lend_readers(io, checkout);
-        }
-    }
-
-    pub(super) fn answer_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
-        if from == self.env.id {
-            self.on_checked_out(io, from, checkout);
-        } else {
-            io.post(from, Message::CheckedOut(checkout));
-        }
-    }
-
-    pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
-        checkout.put_back(self.data.keyspace_mut());
-        self.data.reply_gate_mut().note_returned(&checkout);
-        if !checkout.changes.is_empty() {
-            self.observed_keys().process_returned_changes(io, &checkout);
-        }
-        self.transactions.due_moves.on_check_in(&checkout);
-        if let Some(name) = checkout.resumes {
-            self.rounds().resume(name);
-        }
-        if let Some(ticket) = checkout.ticket {
-            self.rounds().release_lock(ticket);
-        }
-    }
-
-    // Locks on this shard
-
     /// Runs `job` under a lock on this shard, immediately if the lock is free.
     pub(in crate::shard) fn run_locked(&mut self, io: &mut ShardIo, claims: &Claims, job: Job) {
         match self.transactions.locks.try_acquire(claims) {
@@ -265,7 +326,9 @@ impl Shard {
     /// Resumes all work that has been granted its locks.
     pub(in crate::shard) fn run_granted(&mut self, io: &mut ShardIo) {
         self.resume_after_pause(io);
-        self.check_run_queues(io);
+        if !self.transactions.runs.is_empty() && !self.gates.allows_runs(&self.env) {
+            self.transactor().dissolve_run_queues(io);
+        }
         loop {
             if self.transactions.locks.has_busy() {
                 self.refuse_waiters(io);
@@ -308,7 +371,8 @@ impl Shard {
             }
             Waiter::CheckOut { from, checkout } => {
                 self.transactions.locks.forget_check_out(from, checkout.transaction);
-                self.hand_out(io, from, Some(ticket), checkout);
+                let whole_node = self.transactor().hand_out(io, from, Some(ticket), checkout);
+                self.pass_on_whole_node(io, whole_node);
             }
             Waiter::Job(job) => {
                 job(self, io, Ok(()));
@@ -317,27 +381,6 @@ impl Shard {
             Waiter::Round(name) => self.rounds().on_lock_granted(name, ticket),
             Waiter::SlotRemoval => self.cluster.removal.on_lock(io, ticket),
         }
-    }
-
-    // Cross-shard commands
-
-    /// Starts a command whose keys are on several shards. The client is paused until it has run.
-    pub(in crate::shard) fn start_transaction(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        plan: Plan,
-        batch: Box<Batch>,
-    ) {
-        client.paused_by.add(PauseReason::TRANSACTION);
-        let socket = client.socket;
-        let may_block = matches!(self.dispatch.route(batch.requests[0].command), Route::Blocking);
-        let work = Work::Command { socket, batch };
-        client.block.transaction = if !may_block && self.gates.may_join_run(&self.env, client) {
-            self.join_run(io, Some(socket), plan, work)
-        } else {
-            Some(self.begin_transaction(io, plan, work))
-        };
     }
 
     /// Begins a queued transaction and returns its number, unless its client has disconnected.
@@ -349,20 +392,7 @@ impl Shard {
                 self.close(io, socket);
             }
         }
-        self.begin_if_connected(io, parts, work)
-    }
-
-    /// Begins a transaction and returns its number, unless its client has been closed.
-    pub(super) fn begin_if_connected(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
-        let client = work.client();
-        if let Some(socket) = client {
-            self.clients.get(socket)?;
-        }
-        let number = self.begin_transaction(io, parts, work);
-        if let Some(connection) = client.and_then(|socket| self.clients.get_mut(socket)) {
-            connection.client.block.transaction = Some(number);
-        }
-        Some(number)
+        self.transactor().begin_if_connected(io, parts, work)
     }
 
     /// Cancels the transaction of a disconnected client, if it has not run yet.
@@ -376,7 +406,10 @@ impl Shard {
     pub(in crate::shard) fn cancel_check_out(&mut self, io: &mut ShardIo, from: usize, number: usize) {
         let Some(ticket) = self.transactions.locks.forget_check_out(from, number) else { return };
         match self.transactions.locks.cancel(ticket) {
-            Some(Waiter::CheckOut { from, checkout }) => self.answer_check_out(io, from, checkout),
+            Some(Waiter::CheckOut { from, checkout }) => {
+                let whole_node = self.transactor().answer_check_out(io, from, checkout);
+                self.pass_on_whole_node(io, whole_node);
+            }
             Some(_) => unreachable!("only check-outs are cancelled"),
             // The lock was already granted, and the waiter is about to resume.
             None => {}
@@ -384,6 +417,13 @@ impl Shard {
         self.transactions.locks.update_gate(&mut self.gates);
         // Resume the waiters that were blocked only by this request.
         io.tick_again();
+    }
+
+    #[inline]
+    pub(in crate::shard) fn transactor(&mut self) -> Transactor<'_> {
+        let Shard { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } =
+            self;
+        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `locks` | the locks on this shard's keys, and their waiters |
 //! | `in_progress` | the state of the transactions that this shard coordinates |
 //! | `cross_shard` | borrows and returns keys, and runs the work that holds its locks |
+//! | `lending` | lends this shard's keys, and takes them back |
 //! | `runs`, `read_ahead` | lets several commands or scripts use one check-out in turn, and predicts their keys |
 //! | `whole_node` | the queue for the whole-node lock |
 //! | `loans` | the tables that a script borrows under that lock |
@@ -16,6 +17,9 @@
 //! | `due_moves` | delays the commands after a push until the BLMOVEs that it wakes have run |
 //! | `postponed` | work that waits for a client pause to end |
 //! | `busy` | BUSY errors for work that waits for a long script |
+//!
+//! [`Transactions`] owns the state. The views [`Transactor`], [`lending::Lender`], [`Rounds`], [`blocking::Waits`] and
+//! [`watch::Watcher`] change it and other parts, and only queue the work that can continue. [`Shard`] runs it.
 //!
 //! Invariants
 //! - Commands and MULTI blocks are strictly serialisable, wherever their keys are.
@@ -28,6 +32,7 @@ mod cross_shard;
 mod due_moves;
 mod growth;
 mod in_progress;
+mod lending;
 pub(super) mod loans;
 mod locks;
 pub(super) mod multi;
@@ -42,6 +47,7 @@ mod whole_node;
 
 use std::ops::Range;
 
+pub(super) use cross_shard::Transactor;
 pub(super) use in_progress::{InProgress, Work};
 pub(super) use locks::{Locks, Waiter};
 pub(super) use rounds::Rounds;

@@ -11,6 +11,7 @@
 //! borrows remote keys for its other commands, and returns them before each whole-keyspace command, which therefore
 //! finds every key on its owner.
 
+use super::Transactor;
 use super::in_progress::Work;
 use super::placement::{is_block_free, plan_block, plan_fetch, single_shard_for_block};
 use crate::commands::lookup::CommandId;
@@ -75,6 +76,27 @@ pub(crate) fn forget_block(batches: &mut Batches, client: &mut Client) -> Option
     Some(())
 }
 
+impl Transactor<'_> {
+    fn start_block_transaction(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
+        let mut plan = Plan::new(&self.env.slots, client.socket);
+        if needs == Needs::Everything {
+            plan.all_of_each(&self.env.live, Mode::Exclusive);
+        } else if let Some(running) = &client.block.running {
+            plan_block(self.env, self.data.keyspace(), &mut plan, &running.batch);
+        }
+        // Unwatch only after the lock requests have been sent, so that each owning shard still has the watched keys'
+        // versions when it checks them for changes.
+        client.block.unwatch_after = watched.clone();
+        watched.into_iter().for_each(|watched| plan.watched(watched));
+        client.paused_by.add(PauseReason::TRANSACTION);
+        let work = Work::Block { socket: client.socket };
+        client.block.transaction = match needs {
+            Needs::Everything => self.begin_whole_node(io, plan, work),
+            Needs::Keys | Needs::HomeShard | Needs::RemoteReplies => Some(self.begin_transaction(io, plan, work)),
+        };
+    }
+}
+
 impl Shard {
     pub(in crate::shard) fn transaction_command(
         &mut self,
@@ -104,9 +126,9 @@ impl Shard {
                     Server::Multi => begin_block(&mut shard.batches, client),
                     Server::Discard => {
                         forget_block(&mut shard.batches, client).ok_or(DISCARD_WITHOUT_MULTI_ERROR)?;
-                        shard.unwatch(io, client);
+                        shard.watcher().unwatch(io, client);
                     }
-                    _ => shard.unwatch(io, client),
+                    _ => shard.watcher().unwatch(io, client),
                 }
                 Writer::new(out, client.session.proto).ok();
                 Ok(())
@@ -162,7 +184,7 @@ impl Shard {
         };
         if let Err(error) = refused {
             self.batches.recycle(batch);
-            self.forget_watched(io, watched);
+            self.watcher().forget_watched(io, watched);
             return Err(error);
         }
         // If ACL rules deny some of the queued commands, run the MULTI block on the client's shard. Only that shard can
@@ -189,7 +211,7 @@ impl Shard {
     /// Runs a MULTI block on the shard that owns all its keys, or else as a cross-shard transaction.
     fn place_block(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
         let Some(only) = single_shard_for_block(&self.env, client, &watched, needs) else {
-            return self.start_block_transaction(io, client, watched, needs);
+            return self.transactor().start_block_transaction(io, client, watched, needs);
         };
         if only != self.env.id {
             return send_block(&mut self.batches, &mut self.metrics.stats.counters, io, client, only, watched);
@@ -200,35 +222,18 @@ impl Shard {
         running.may_outgrow =
             running.may_outgrow && (is_locked || self.data.may_use_up_room(&self.env, &self.dispatch, &running.batch));
         if is_locked || running.may_outgrow {
-            return self.start_block_transaction(io, client, watched, needs);
+            return self.transactor().start_block_transaction(io, client, watched, needs);
         }
         let broken = !watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
-        self.forget_watched(io, watched);
+        if !watched.is_empty() {
+            self.watcher().forget_watched(io, watched);
+        }
         if needs == Needs::RemoteReplies {
             // The MULTI block will wait for replies from other shards, so pause the client's later commands as for a
             // transaction.
             client.paused_by.add(PauseReason::TRANSACTION);
         }
         self.start_block(io, client, None, broken);
-    }
-
-    fn start_block_transaction(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
-        let mut plan = Plan::new(&self.env.slots, client.socket);
-        if needs == Needs::Everything {
-            plan.all_of_each(&self.env.live, Mode::Exclusive);
-        } else if let Some(running) = &client.block.running {
-            plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
-        }
-        // Unwatch only after the lock requests have been sent, so that each owning shard still has the watched keys'
-        // versions when it checks them for changes.
-        client.block.unwatch_after = watched.clone();
-        watched.into_iter().for_each(|watched| plan.watched(watched));
-        client.paused_by.add(PauseReason::TRANSACTION);
-        let work = Work::Block { socket: client.socket };
-        client.block.transaction = match needs {
-            Needs::Everything => self.begin_whole_node(io, plan, work),
-            Needs::Keys | Needs::HomeShard | Needs::RemoteReplies => Some(self.begin_transaction(io, plan, work)),
-        };
     }
 
     /// Runs the client's MULTI block. Its keys are either all local and unlocked, or locked by `transaction`. `broken`
@@ -252,7 +257,7 @@ impl Shard {
                 plan.mark_locked();
                 running.is_probing = true;
                 client.session.modes.in_block = true;
-                self.begin_transaction(io, plan, Work::Step { socket: client.socket });
+                self.transactor().begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return;
             }
         }
@@ -303,7 +308,7 @@ impl Shard {
                 && running.next >= running.fetched
                 && let Some(plan) = plan_fetch(&self.env, self.data.keyspace(), client, &mut running)
             {
-                self.begin_transaction(io, plan, Work::Step { socket: client.socket });
+                self.transactor().begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return suspend_block(&self.env, &mut self.data, client, running);
             }
             if !(running.may_outgrow && self.pauses_for_room(client, &mut running)) {
@@ -415,7 +420,9 @@ impl Shard {
             self.end_transaction(io, number);
         }
         let watched = std::mem::take(&mut client.block.unwatch_after);
-        self.forget_watched(io, watched);
+        if !watched.is_empty() {
+            self.watcher().forget_watched(io, watched);
+        }
         if !deferred_pushes.is_empty() {
             push_message(&self.env, &mut self.clients, client, &deferred_pushes);
         }
@@ -439,7 +446,7 @@ impl Shard {
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
-        block.watched.iter().for_each(|watched| self.unwatch_here(watched));
+        block.watched.iter().for_each(|watched| self.watcher().unwatch_here(watched));
         let traits = traits_of(&self.env, &batch.requests);
         block.verdict = decide_verdict(&self.env, self.gates, &self.cluster, &mut self.data, batch, traits, broken);
         let runs = matches!(block.verdict, Verdict::Runs);

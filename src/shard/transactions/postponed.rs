@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashSet;
 
-use super::Transactions;
 use super::blocked_clients::blocked_command_of;
 use super::in_progress::Work;
+use super::whole_node::WholeNodeLock;
+use super::{Transactions, Transactor};
 use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
@@ -71,20 +72,21 @@ impl PostponedQueue {
     }
 }
 
-impl Shard {
+impl Transactor<'_> {
     /// Postpones a ready transaction if it must wait for a pause to end, releasing its locks for a later retry. Returns
-    /// whether it did.
-    pub(super) fn postpone_transaction(&mut self, io: &mut ShardIo, number: usize) -> bool {
-        let Transactions { in_progress, locks, postponed, .. } = &mut self.transactions;
-        let may_propagate = |work: &Work| traits_of_work(&self.env, &self.clients, work).may_propagate();
-        let Some(work) = in_progress.take_work_if(number, may_propagate) else { return false };
+    /// `None` if it may run now.
+    pub(super) fn postpone_transaction(&mut self, io: &mut ShardIo, number: usize) -> Option<WholeNodeLock> {
+        let Transactions { in_progress, locks, postponed, .. } = &mut *self.transactions;
+        let may_propagate = |work: &Work| traits_of_work(self.env, self.clients, work).may_propagate();
+        let work = in_progress.take_work_if(number, may_propagate)?;
         let parts = in_progress.parts_for_retry(number);
         postponed.waiting.insert(locks.next_arrival(), Postponed::Transaction { parts, work });
         let actions = in_progress.check_in_all(number);
-        self.execute_actions(io, number, actions);
-        true
+        Some(self.execute_actions(io, number, actions))
     }
+}
 
+impl Shard {
     /// Resumes all postponed work once the pause is over.
     #[inline]
     pub(in crate::shard) fn resume_after_pause(&mut self, io: &mut ShardIo) {

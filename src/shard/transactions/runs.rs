@@ -17,9 +17,9 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 
-use super::Transactions;
 use super::in_progress::Work;
 use super::read_ahead::ReadAhead;
+use super::{Transactions, Transactor};
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 use crate::keyspace::Keyspace;
@@ -144,7 +144,7 @@ impl Runs {
     }
 }
 
-impl Shard {
+impl Transactor<'_> {
     /// Acquires the keys for a command or script, as part of a run if possible. The next commands of this shard's
     /// `client` may follow. Returns the transaction's number if the work has begun its own.
     pub(in crate::shard) fn join_run(
@@ -169,17 +169,21 @@ impl Shard {
         Some(self.begin_transaction(io, plan, work))
     }
 
-    /// Gives all queued work its own transactions, if runs are no longer allowed.
-    #[inline]
-    pub(super) fn check_run_queues(&mut self, io: &mut ShardIo) {
-        if !self.transactions.runs.is_empty() && !self.gates.allows_runs(&self.env) {
-            let queues = self.transactions.runs.queues.values_mut();
-            for waiting in queues.flat_map(|queue| std::iter::from_fn(|| queue.pop())).collect::<Vec<_>>() {
-                self.begin_waiting(io, waiting);
-            }
-        }
+    /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
+    fn begin_waiting(&mut self, io: &mut ShardIo, Waiting { plan, work, .. }: Waiting) -> Option<usize> {
+        self.begin_if_connected(io, plan.into_parts(), work)
     }
 
+    /// Gives all queued work its own transactions, because runs are no longer allowed.
+    pub(super) fn dissolve_run_queues(&mut self, io: &mut ShardIo) {
+        let queues = self.transactions.runs.queues.values_mut();
+        for waiting in queues.flat_map(|queue| std::iter::from_fn(|| queue.pop())).collect::<Vec<_>>() {
+            self.begin_waiting(io, waiting);
+        }
+    }
+}
+
+impl Shard {
     /// Continues the runs whose latest command has ended, and begins those that are due.
     pub(super) fn advance_runs(&mut self, io: &mut ShardIo) {
         while let Some(number) = self.transactions.runs.idle.pop_front() {
@@ -204,14 +208,11 @@ impl Shard {
         if has_scripts {
             self.transactions.runs.add_predicted_keys(self.data.keyspace(), queue, 1 + planned.count, &mut first.plan);
         }
-        let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
+        let Some(number) = self.transactor().begin_waiting(io, first) else {
+            return self.transactions.runs.on_done(queue);
+        };
         let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
         self.transactions.in_progress.set_run(number, run);
-    }
-
-    /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
-    fn begin_waiting(&mut self, io: &mut ShardIo, Waiting { plan, work, .. }: Waiting) -> Option<usize> {
-        self.begin_if_connected(io, plan.into_parts(), work)
     }
 
     /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
@@ -240,7 +241,8 @@ impl Shard {
         if unchanged == commands {
             self.transactions.in_progress.mark_parts_unchanged(number);
         }
-        self.return_keys(io, number);
+        let whole_node = self.transactor().return_keys(io, number);
+        self.pass_on_whole_node(io, whole_node);
     }
 }
 

@@ -3,14 +3,26 @@
 
 use std::rc::Rc;
 
+use super::Transactions;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
+use crate::session::table::ClientTable;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
 use crate::shard::data::key_changes::ObservedKeys;
+use crate::shard::failover::Failover;
 use crate::shard::mesh::tasks::TaskCall;
+use crate::shard::pipeline::admission::{GateKeeper, Gates};
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::monitor::Monitors;
+use crate::shard::push::pubsub::PubSub;
+use crate::shard::push::tracking::Tracking;
+use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::server::keys::replace_databases;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode};
@@ -52,35 +64,24 @@ impl ObservedKeys<'_> {
     }
 }
 
-impl Shard {
-    // On the client's shard
+/// Starts and stops watching keys, on the client's shard and on the keys' owner.
+pub(in crate::shard) struct Watcher<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a mut Transactions,
+    clients: &'a mut ClientTable,
+    client_memory: &'a ClientMemory,
+    pauses: &'a Pauses,
+    pubsub: &'a mut PubSub,
+    tracking: &'a mut Tracking,
+    monitors: &'a Monitors,
+    failover: &'a Failover,
+    metrics: &'a mut Metrics,
+    slot_moves: &'a mut SlotMoves,
+}
 
-    pub(super) fn watch(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let mut new = WatchList::default();
-        for key in args.iter_from(1) {
-            let hash = self.data.keyspace().hasher().hash(key);
-            let watched = Watched { db: client.session.database, hash, key: key.into(), version: 0, expired: false };
-            if !client.block.watched.contains(&watched) {
-                new.insert(watched);
-            }
-        }
-        let mut new = new.take();
-        if self.gates.cluster && self.cluster.is_open(slot_of(args.get(1))) {
-            return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
-        }
-        let slots = &self.env.slots;
-        let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.env.id;
-        if !self.gates.locks && new.iter().all(here) {
-            self.watch_here(io, &mut new);
-            new.into_iter().for_each(|watched| client.block.watched.insert(watched));
-            return self.answer(client, id, args, |_, client, out| {
-                Writer::new(out, client.session.proto).ok();
-                Ok(())
-            });
-        }
-        self.start_call(client, id, args, move |call| watch_everywhere(call, new));
-    }
-
+impl Watcher<'_> {
     /// Unwatches all of a client's keys, including those that its running MULTI block depended on.
     pub(in crate::shard) fn unwatch(&mut self, io: &mut ShardIo, client: &mut Client) {
         let mut watched = client.block.watched.take();
@@ -98,11 +99,13 @@ impl Shard {
         }
         let parts = by_shard(watched, &self.env.slots);
         for (shard, part) in parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty()) {
-            self.notify(io, shard, Notice::Unwatch(part));
+            if shard == self.env.id {
+                part.iter().for_each(|watched| self.unwatch_here(watched));
+            } else {
+                post_notice(io, shard, Notice::Unwatch(part));
+            }
         }
     }
-
-    // On the owner's shard
 
     /// Starts watching keys of this shard, and fills in their versions.
     fn watch_here(&mut self, io: &mut ShardIo, keys: &mut [Watched]) {
@@ -125,6 +128,76 @@ impl Shard {
         self.transactions.watches.unwatch(watched.db, watched.hash);
         if self.transactions.watches.is_empty() {
             self.set_gates();
+        }
+    }
+
+    #[inline]
+    fn observed_keys(&mut self) -> ObservedKeys<'_> {
+        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
+        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
+    }
+
+    #[inline]
+    fn set_gates(&mut self) {
+        let mut keeper = GateKeeper {
+            env: self.env,
+            gates: self.gates,
+            data: self.data,
+            transactions: self.transactions,
+            client_memory: self.client_memory,
+            pauses: self.pauses,
+            tracking: self.tracking,
+            monitors: self.monitors,
+            failover: self.failover,
+            slot_moves: self.slot_moves,
+        };
+        keeper.recompute();
+    }
+}
+
+impl Shard {
+    pub(super) fn watch(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        let mut new = WatchList::default();
+        for key in args.iter_from(1) {
+            let hash = self.data.keyspace().hasher().hash(key);
+            let watched = Watched { db: client.session.database, hash, key: key.into(), version: 0, expired: false };
+            if !client.block.watched.contains(&watched) {
+                new.insert(watched);
+            }
+        }
+        let mut new = new.take();
+        if self.gates.cluster && self.cluster.is_open(slot_of(args.get(1))) {
+            return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
+        }
+        let slots = &self.env.slots;
+        let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.env.id;
+        if !self.gates.locks && new.iter().all(here) {
+            self.watcher().watch_here(io, &mut new);
+            new.into_iter().for_each(|watched| client.block.watched.insert(watched));
+            return self.answer(client, id, args, |_, client, out| {
+                Writer::new(out, client.session.proto).ok();
+                Ok(())
+            });
+        }
+        self.start_call(client, id, args, move |call| watch_everywhere(call, new));
+    }
+
+    #[inline]
+    pub(in crate::shard) fn watcher(&mut self) -> Watcher<'_> {
+        Watcher {
+            env: &self.env,
+            gates: &mut self.gates,
+            data: &mut self.data,
+            transactions: &mut self.transactions,
+            clients: &mut self.clients,
+            client_memory: &self.client_memory,
+            pauses: &self.pauses,
+            pubsub: &mut self.pubsub,
+            tracking: &mut self.tracking,
+            monitors: &self.monitors,
+            failover: &self.failover,
+            metrics: &mut self.metrics,
+            slot_moves: &mut self.slot_moves,
         }
     }
 }
@@ -160,13 +233,13 @@ async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, 
         let mut claims = Claims::new();
         part.iter().for_each(|watched| claims.add(lock_key(watched.hash), Mode::Shared));
         let watch = move |shard: &mut Shard, io: &mut ShardIo| {
-            shard.watch_here(io, &mut part);
+            shard.watcher().watch_here(io, &mut part);
             part
         };
         match call.on_locked(shard, claims, watch).await {
             Ok(watched) => all.extend(watched),
             Err(error) => {
-                call.here(|shard, io| shard.forget_watched(io, all));
+                call.here(|shard, io| shard.watcher().forget_watched(io, all));
                 return Err(error);
             }
         }
@@ -176,7 +249,7 @@ async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, 
             all.drain(..).for_each(|watched| connection.client.block.watched.insert(watched));
         };
         if shard.with_connection(call.socket, keep).is_none() {
-            shard.forget_watched(io, all);
+            shard.watcher().forget_watched(io, all);
         }
     });
     call.ok()

@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 
+use super::Transactor;
 use super::in_progress::Work;
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
@@ -97,7 +98,25 @@ impl WholeNodeQueue {
     }
 }
 
-impl Shard {
+/// Whether a step has ended this shard's whole-node transaction. [`Transactor`] cannot begin the next one, because that
+/// may close a client. Its caller passes this to [`Shard::pass_on_whole_node`] instead.
+#[must_use]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum WholeNodeLock {
+    Unchanged,
+    Released,
+}
+
+impl WholeNodeLock {
+    /// Discards the outcome of a step that cannot end a whole-node transaction. Such a transaction always waits for its
+    /// locks, so it never ends while it requests them.
+    #[inline]
+    pub(in crate::shard) fn debug_assert_unchanged(self) {
+        debug_assert_eq!(self, WholeNodeLock::Unchanged, "the whole-node lock is not passed on");
+    }
+}
+
+impl Transactor<'_> {
     /// Locks all keys for an async task, on `shards`, which include the live ones. `sender` receives the transaction's
     /// number, with which the task must end the transaction.
     pub(in crate::shard) fn lock_all(
@@ -117,12 +136,22 @@ impl Shard {
     /// Begins a whole-node transaction, or queues it after this shard's earlier ones. Returns its number if it has
     /// begun.
     pub(in crate::shard) fn begin_whole_node(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
-        if !self.transactions.whole_node.may_begin_without_queueing(&self.env, &self.replication, &work) {
+        if !self.transactions.whole_node.may_begin_without_queueing(self.env, self.replication, &work) {
             self.transactions.whole_node.push(plan.into_parts(), work);
             return None;
         }
         self.transactions.whole_node.current = Some(self.begin_transaction(io, plan, work));
         self.transactions.whole_node.current
+    }
+}
+
+impl Shard {
+    /// Begins the next queued whole-node transaction if the previous one has just ended.
+    #[inline]
+    pub(in crate::shard) fn pass_on_whole_node(&mut self, io: &mut ShardIo, lock: WholeNodeLock) {
+        if lock == WholeNodeLock::Released {
+            self.begin_next_whole_node(io);
+        }
     }
 
     /// Begins the next queued whole-node transaction, if none is in progress. A script that may not need the lock is

@@ -11,7 +11,7 @@ use crate::shard::pipeline::Step;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
 use crate::shard::transactions::{Locks, Waiter};
-use crate::shard::{Env, Shard, ShardIo};
+use crate::shard::{Env, Route, Shard, ShardIo};
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
@@ -58,7 +58,8 @@ impl Shard {
         let mut plan = Plan::new(&self.env.slots, client.socket);
         plan.command(self.data.keyspace(), self.env.commands.get(call.id), args, call.database);
         let batch = self.batches.batch_of(client, call, 0, args);
-        self.start_transaction(io, client, plan, batch);
+        let may_block = matches!(self.dispatch.route(call.id), Route::Blocking);
+        self.transactor().start_transaction(io, client, plan, batch, may_block);
         Step::Done
     }
 

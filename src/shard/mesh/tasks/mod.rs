@@ -259,7 +259,8 @@ impl TaskCall {
     /// [`TaskCall::unlock`].
     pub(crate) async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
         let live = self.live();
-        self.lock(|shard, io, sender| shard.lock_all(io, &live, self.socket, mode, self.traits, sender)).await
+        self.lock(|shard, io, sender| shard.transactor().lock_all(io, &live, self.socket, mode, self.traits, sender))
+            .await
     }
 
     /// Locks the given keys exclusively, without borrowing them from their shards. Pass the result to
@@ -271,7 +272,11 @@ impl TaskCall {
         let mut plan = Plan::new(&self.slots(), self.socket);
         let begin = |shard: &mut Shard, io: &mut ShardIo, sender| {
             keys.for_each(|key| plan.lock(shard.data.keyspace().hasher().hash(key)));
-            shard.begin_transaction(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
+            shard.transactor().begin_transaction(
+                io,
+                plan,
+                Work::Task { socket: self.socket, sender, traits: self.traits },
+            );
         };
         self.lock(begin).await
     }
