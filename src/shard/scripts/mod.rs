@@ -21,6 +21,9 @@
 //! | `long` | how the node behaves while a long script runs |
 //! | `admin` | SCRIPT and FUNCTION |
 //!
+//! [`Scripts`] owns the state, and [`Shard`] runs a script's commands. The view `KeyClaims` reserves its keys,
+//! [`suspended::ScriptScheduler`] arranges its waits, and [`footprint::ScriptEffects`] makes its effects visible.
+//!
 //! Invariants
 //! - Scripts are strictly serialisable with all other commands, and keep their order in a pipeline.
 //! - A rolled-back attempt is invisible: no write, message, keyspace event or MONITOR line escapes.
@@ -52,8 +55,8 @@ use super::pipeline::admission::Gates;
 use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
+use super::transactions::Transactions;
 use super::transactions::loans::TableId;
-use super::transactions::{Transactions, Work};
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
@@ -288,7 +291,7 @@ impl Shard {
                     if matches!(progress, Progress::Waits(Scope::DeclaredKeys))
                         && self.gates.may_join_run(&self.env, client)
                     {
-                        return self.queue_for_run(io, client, job);
+                        return self.script_scheduler().queue_for_run(io, client, job);
                     }
                     return self.continue_script(io, job, progress);
                 }
@@ -308,12 +311,6 @@ impl Shard {
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
         backpressure::apply(&mut self.clients, io, client);
-    }
-
-    /// Requests the declared keys of a script that has not started.
-    fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
-        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
-        self.transactor().join_run(io, Some(client.socket), plan, Work::Script(job));
     }
 
     /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys. Returns
@@ -423,7 +420,7 @@ impl Shard {
             }
             Err(Need::WholeNode) => self.restart_with_whole_node(io, attempt),
             Err(Need::LockedKey) => self.restart_after_conflict(io, invocation, attempt),
-            Err(need) if self.suspend(io, invocation, &mut attempt.footprint, &need) => {
+            Err(need) if self.script_effects().suspend(io, invocation, &mut attempt.footprint, &need) => {
                 Progress::Suspended(attempt, need)
             }
             Err(_) => self.restart_after_conflict(io, invocation, attempt),

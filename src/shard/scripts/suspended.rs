@@ -22,11 +22,19 @@ use crate::keyspace::Hasher;
 use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
-use crate::session::client::PauseReason;
+use crate::session::client::{Client, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_CONFLICTS, SCRIPT_LONG_AFTER};
 use crate::shard::mesh::tasks::sync_with_live;
-use crate::shard::transactions::Work;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::PubSub;
+use crate::shard::push::tracking::Tracking;
+use crate::shard::replication::Replication;
 use crate::shard::transactions::busy::{BusyScript, ScriptKind};
+use crate::shard::transactions::{Transactions, Transactor, Work};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
@@ -168,6 +176,129 @@ impl Scripts {
     }
 }
 
+/// Requests the locks, keys and time slices for which scripts wait, and watches their running time. It runs no script.
+pub(super) struct ScriptScheduler<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    data: &'a mut Data,
+    transactions: &'a mut Transactions,
+    scripts: &'a mut Scripts,
+    clients: &'a mut ClientTable,
+    pauses: &'a Pauses,
+    pubsub: &'a mut PubSub,
+    tracking: &'a mut Tracking,
+    replication: &'a Replication,
+    metrics: &'a mut Metrics,
+}
+
+impl ScriptScheduler<'_> {
+    /// Requests the declared keys of a script that has not started.
+    pub(super) fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
+        let plan = job.await_locks(self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
+        self.transactor().join_run(io, Some(client.socket), plan, Work::Script(job));
+    }
+
+    fn request_script_locks(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
+        let plan = job.await_locks(self.env, self.data.keyspace().hasher(), scope);
+        let Invocation { origin, expected, .. } = &job.invocation;
+        let shares_keys =
+            expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(self.env);
+        match scope {
+            Scope::WholeNode => _ = self.transactor().begin_whole_node(io, plan, Work::Script(job)),
+            Scope::DeclaredKeys if shares_keys => _ = self.transactor().join_run(io, None, plan, Work::Script(job)),
+            Scope::DeclaredKeys => _ = self.transactor().begin_transaction(io, plan, Work::Script(job)),
+        }
+    }
+
+    /// Obtains what a suspended script needs, then resumes it.
+    fn satisfy_need(&mut self, io: &mut ShardIo, mut job: Box<Job>, mut attempt: Attempt, need: Need) {
+        if let Need::Keys(fetch) = need {
+            self.metrics.stats.counters.script_fetches += 1;
+            job.awaits = Some(Awaited::Keys(attempt, fetch.keys));
+            self.transactor().begin_transaction(io, fetch.plan, Work::Script(job));
+            return;
+        }
+        if matches!(need, Need::Turn) {
+            return self.scripts.queue_for_turn(self.env, job, attempt);
+        }
+        let Some((core, tasks)) = self.env.executor() else { return };
+        tasks.spawn(async move {
+            if let Need::Tables(tables) = &need {
+                core.with(|shard, _| shard.metrics.stats.counters.script_fetches += 1);
+                let Some(()) = attempt.footprint.loans.borrow(&core, tables).await else { return };
+            } else {
+                // Yield to the event loop, because a multi-shard command may finish without ever yielding.
+                core.tasks.turn().await;
+            }
+            if let Need::Task(id) = need {
+                calls::run_task(&core, &job.invocation, &mut attempt, id).await;
+            }
+            core.with(|shard, io| {
+                let progress = shard.resume_script(io, &job, attempt);
+                shard.continue_script(io, job, progress);
+            });
+        });
+    }
+
+    /// Checks a suspended script's running time. Past `busy-reply-threshold`, marks its locks as busy, so that commands
+    /// waiting for them get BUSY. Returns the stage to which the caller must move the script, if any.
+    fn mark_busy_if_overdue(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) -> Option<Stage> {
+        let status = &mut self.scripts.pending[job.status];
+        status.wrote = footprint.wrote;
+        let since = |ticks| Duration::from_nanos(self.metrics.nanoseconds_since(ticks));
+        let kind = status.kind;
+        let age = since(job.started);
+        let running = since(job.started + job.waited);
+        status.running_since.get_or_insert_with(Instant::now);
+        status.running_time = running;
+        let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);
+        let is_busy = running >= threshold;
+        let is_delayed = age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
+        if threshold.is_zero() || !is_busy && !is_delayed {
+            if status.stage == Stage::Delayed {
+                job.unmark_locks(self.env);
+                // No counter includes either stage, so the other shards need no notice.
+                status.stage = Stage::Unnoticed;
+            }
+            // Locks hold up other clients even while their script waits.
+            let is_blocking =
+                age >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything();
+            return is_blocking.then_some(Stage::Blocking);
+        }
+        if is_busy && !std::mem::replace(&mut footprint.is_busy, true) {
+            warn!(
+                "Slow script detected: still in execution after {} milliseconds. You can try killing the script using the {} KILL command. Script name is: {}.",
+                running.as_millis(),
+                kind.container(),
+                clipped(job.batch.args(&job.batch.requests[0]).get(1)).escape_ascii()
+            );
+        }
+        let (tickets, transactions) = footprint.locks();
+        let of_block = self.transactions.whole_node.current().filter(|_| job.invocation.in_block);
+        let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.env.id, *ticket)).collect();
+        transactions
+            .chain(of_block)
+            .for_each(|transaction| locks.extend(self.transactions.in_progress.tickets_of(transaction)));
+        // A running script never releases a lock, so a higher count means that it has new locks to mark.
+        if locks.len() > job.busy_locks {
+            if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
+                self.env.shared.scripting.busy.fetch_add(1, Ordering::Relaxed);
+            }
+            let script = BusyScript::new(kind, job.busy_token.get_or_insert_default());
+            for (shard, ticket) in locks {
+                self.transactions.mark_lock_busy(self.env, io, shard, ticket, &script);
+            }
+        }
+        Some(if is_busy { Stage::Busy } else { Stage::Delayed })
+    }
+
+    #[inline]
+    fn transactor(&mut self) -> Transactor<'_> {
+        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } = self;
+        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
+    }
+}
+
 impl Shard {
     /// Continues a script whose transaction has acquired its locks or was refused.
     pub(in crate::shard) fn on_script_transaction(
@@ -269,17 +400,22 @@ impl Shard {
             self.scripts.end_attempt(&self.env, &mut job);
         }
         match progress {
-            Progress::Waits(scope) => self.request_script_locks(io, job, scope),
+            Progress::Waits(scope) => self.script_scheduler().request_script_locks(io, job, scope),
             Progress::Conflicted(keys) if keys.is_complete() && job.conflicts < SCRIPT_CONFLICTS => {
                 job.conflicts += 1;
                 self.scripts.expectations.learn(&job.invocation.program, &keys);
                 job.invocation.expected = Some(keys.into());
-                self.request_script_locks(io, job, Scope::DeclaredKeys);
+                self.script_scheduler().request_script_locks(io, job, Scope::DeclaredKeys);
             }
-            Progress::Conflicted(_) => self.request_script_locks(io, job, Scope::WholeNode),
+            Progress::Conflicted(_) => self.script_scheduler().request_script_locks(io, job, Scope::WholeNode),
             Progress::Suspended(mut attempt, need) => {
-                self.mark_busy_if_overdue(io, &mut job, &mut attempt.footprint);
-                self.satisfy_need(io, job, attempt, need);
+                // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys
+                // queue for those locks, and they must be refused at once.
+                if let Some(stage) = self.script_scheduler().mark_busy_if_overdue(io, &mut job, &mut attempt.footprint)
+                {
+                    self.set_script_stage(io, job.status, stage);
+                }
+                self.script_scheduler().satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
                 self.broadcaster().post_publications(io);
@@ -294,48 +430,6 @@ impl Shard {
                 self.finish_script(io, *job, ending);
             }
         }
-    }
-
-    fn request_script_locks(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
-        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
-        let Invocation { origin, expected, .. } = &job.invocation;
-        let shares_keys =
-            expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(&self.env);
-        match scope {
-            Scope::WholeNode => _ = self.transactor().begin_whole_node(io, plan, Work::Script(job)),
-            Scope::DeclaredKeys if shares_keys => _ = self.transactor().join_run(io, None, plan, Work::Script(job)),
-            Scope::DeclaredKeys => _ = self.transactor().begin_transaction(io, plan, Work::Script(job)),
-        }
-    }
-
-    /// Obtains what a suspended script needs, then resumes it.
-    fn satisfy_need(&mut self, io: &mut ShardIo, mut job: Box<Job>, mut attempt: Attempt, need: Need) {
-        if let Need::Keys(fetch) = need {
-            self.metrics.stats.counters.script_fetches += 1;
-            job.awaits = Some(Awaited::Keys(attempt, fetch.keys));
-            self.transactor().begin_transaction(io, fetch.plan, Work::Script(job));
-            return;
-        }
-        if matches!(need, Need::Turn) {
-            return self.scripts.queue_for_turn(&self.env, job, attempt);
-        }
-        let Some((core, tasks)) = self.env.executor() else { return };
-        tasks.spawn(async move {
-            if let Need::Tables(tables) = &need {
-                core.with(|shard, _| shard.metrics.stats.counters.script_fetches += 1);
-                let Some(()) = attempt.footprint.loans.borrow(&core, tables).await else { return };
-            } else {
-                // Yield to the event loop, because a multi-shard command may finish without ever yielding.
-                core.tasks.turn().await;
-            }
-            if let Need::Task(id) = need {
-                calls::run_task(&core, &job.invocation, &mut attempt, id).await;
-            }
-            core.with(|shard, io| {
-                let progress = shard.resume_script(io, &job, attempt);
-                shard.continue_script(io, job, progress);
-            });
-        });
     }
 
     fn finish_script(&mut self, io: &mut ShardIo, job: Job, ending: Ending) {
@@ -359,58 +453,20 @@ impl Shard {
         }
     }
 
-    /// Checks a suspended script's running time. Past `busy-reply-threshold`, marks its locks as busy, so that commands
-    /// waiting for them get BUSY.
-    fn mark_busy_if_overdue(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
-        let status = &mut self.scripts.pending[job.status];
-        status.wrote = footprint.wrote;
-        let since = |ticks| Duration::from_nanos(self.metrics.nanoseconds_since(ticks));
-        let kind = status.kind;
-        let age = since(job.started);
-        let running = since(job.started + job.waited);
-        status.running_since.get_or_insert_with(Instant::now);
-        status.running_time = running;
-        let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);
-        let is_busy = running >= threshold;
-        let is_delayed = age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
-        if threshold.is_zero() || !is_busy && !is_delayed {
-            if status.stage == Stage::Delayed {
-                job.unmark_locks(&self.env);
-                // No counter includes either stage, so the other shards need no notice.
-                status.stage = Stage::Unnoticed;
-            }
-            // Locks hold up other clients even while their script waits.
-            if age >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
-                self.set_script_stage(io, job.status, Stage::Blocking);
-            }
-            return;
+    #[inline]
+    pub(super) fn script_scheduler(&mut self) -> ScriptScheduler<'_> {
+        ScriptScheduler {
+            env: &self.env,
+            gates: &mut self.gates,
+            data: &mut self.data,
+            transactions: &mut self.transactions,
+            scripts: &mut self.scripts,
+            clients: &mut self.clients,
+            pauses: &self.pauses,
+            pubsub: &mut self.pubsub,
+            tracking: &mut self.tracking,
+            replication: &self.replication,
+            metrics: &mut self.metrics,
         }
-        if is_busy && !std::mem::replace(&mut footprint.is_busy, true) {
-            warn!(
-                "Slow script detected: still in execution after {} milliseconds. You can try killing the script using the {} KILL command. Script name is: {}.",
-                running.as_millis(),
-                kind.container(),
-                clipped(job.batch.args(&job.batch.requests[0]).get(1)).escape_ascii()
-            );
-        }
-        let (tickets, transactions) = footprint.locks();
-        let of_block = self.transactions.whole_node.current().filter(|_| job.invocation.in_block);
-        let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.env.id, *ticket)).collect();
-        transactions
-            .chain(of_block)
-            .for_each(|transaction| locks.extend(self.transactions.in_progress.tickets_of(transaction)));
-        // A running script never releases a lock, so a higher count means that it has new locks to mark.
-        if locks.len() > job.busy_locks {
-            if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
-                self.env.shared.scripting.busy.fetch_add(1, Ordering::Relaxed);
-            }
-            let script = BusyScript::new(kind, job.busy_token.get_or_insert_default());
-            for (shard, ticket) in locks {
-                self.transactions.mark_lock_busy(&self.env, io, shard, ticket, &script);
-            }
-        }
-        // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys queue
-        // for those locks, and they must be refused at once.
-        self.set_script_stage(io, job.status, if is_busy { Stage::Busy } else { Stage::Delayed });
     }
 }
