@@ -254,7 +254,7 @@ impl Service for Shard {
     fn end_tick(&mut self, io: &mut ShardIo) {
         self.run_bundles(io);
         if self.sequenced.has_deferred_reads() {
-            self.run_deferred_reads();
+            self.responder().run_deferred_reads();
         }
         self.continue_pipelines(io);
         let has_heavy_work = self.fairness.has_heavy_work(&self.batches);

@@ -153,7 +153,7 @@ impl Shard {
             Order::LinkIsUp(up) => self.mode_switch().set_link_up(up),
             Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
             Order::PlaceWave(wave) => wave.place_under_locks(&self.env),
-            Order::UnlockWave { wave, transaction } => self.unlock_wave(io, &wave, transaction),
+            Order::UnlockWave { wave, transaction } => self.placer().unlock_wave(io, &wave, transaction),
             Order::Confirm => send_to_control(io, ControlRequest::Confirmed),
             Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {

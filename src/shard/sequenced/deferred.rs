@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::bundle::{FragmentResult, Output};
+use super::replies::Responder;
 use super::{Bundle, Sequenced};
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
@@ -93,43 +94,20 @@ impl DeferredReads {
     }
 }
 
-impl Shard {
-    /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
-    #[cold]
-    pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
-        // An import source sees expired keys.
-        let hash = call.hash.filter(|_| self.dispatch.cost(call.id).reads_one_value() && !self.gates.import_mode)?;
-        if !self.data.keyspace().is_large_collection(call.database, hash, args.get(1)) {
-            return None;
-        }
-        let access = Call {
-            handler: |ctx, args| {
-                ctx.keys.expire_fields(args.get(1), std::iter::empty());
-                ctx.keys.touch(args.get(1));
-                // A placeholder, which the joiner skips.
-                ctx.out.null();
-                Ok(())
-            },
-            ..*call
-        };
-        let result = self.run_whole(&access, args, output);
-        let is_deferred = result.result == CallResult::Ok;
-        output.copies.extend(is_deferred.then(|| self.data.keyspace_mut().copy_key(call.database, hash, args.get(1))));
-        Some(FragmentResult { is_deferred, ..result })
-    }
-
+impl Responder<'_> {
     /// Runs deferred reads for one time slice. Their clients take turns.
     #[cold]
     pub(in crate::shard) fn run_deferred_reads(&mut self) {
         self.metrics.begin_command();
-        let slice_end = self.fairness.slice_end(&self.metrics);
+        let slice_end = self.fairness.slice_end(self.metrics);
         for _ in 0..self.sequenced.deferred.queues.len() {
             let Some(mut queue) = self.sequenced.deferred.queues.pop_front() else { break };
-            let has_client = self.with_connection(queue.socket, |shard, connection| {
-                shard.run_queue(&mut connection.client, &mut queue, slice_end);
-            });
-            if has_client.is_some() && !queue.reads.is_empty() {
-                self.sequenced.deferred.queues.push_back(queue);
+            if let Some(mut connection) = self.clients.remove(queue.socket) {
+                self.run_queue(&mut connection.client, &mut queue, slice_end);
+                self.clients.insert(connection);
+                if !queue.reads.is_empty() {
+                    self.sequenced.deferred.queues.push_back(queue);
+                }
             }
             if self.metrics.command_began() > slice_end || self.client_memory.tick.is_reached() {
                 break;
@@ -141,9 +119,9 @@ impl Shard {
         let mut bytes = 0;
         while bytes <= self.client_memory.turn_bytes()
             && self.metrics.command_began() <= slice_end
-            && self.client_memory.is_due(&self.env, client, queue)
+            && self.client_memory.is_due(self.env, client, queue)
             && let Some(next) = queue.reads.front().map(|read| &queue.bundle.batch().requests[read.command])
-            && self.client_memory.admits_deferred_read(&self.env, client, next.command)
+            && self.client_memory.admits_deferred_read(self.env, client, next.command)
             && let Some(read) = queue.reads.pop_front()
         {
             let request = &queue.bundle.batch().requests[read.command];
@@ -182,7 +160,7 @@ impl Shard {
                 response.result = CallResult::Failed;
                 Overflow::None
             });
-            self.client_memory.note_reply(&mut self.gates, call.id, out.buf.len() - start.bytes);
+            self.client_memory.note_reply(self.gates, call.id, out.buf.len() - start.bytes);
             out.debug_assert_values(start, i128::from(!response.overflow.is_some())..=1);
             response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
         });
@@ -192,6 +170,32 @@ impl Shard {
         }
         self.metrics.stats.counters.deferred_reads += 1;
         Response { nanoseconds: self.metrics.lap(), ..response }
+    }
+}
+
+impl Shard {
+    /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
+    #[cold]
+    pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
+        // An import source sees expired keys.
+        let hash = call.hash.filter(|_| self.dispatch.cost(call.id).reads_one_value() && !self.gates.import_mode)?;
+        if !self.data.keyspace().is_large_collection(call.database, hash, args.get(1)) {
+            return None;
+        }
+        let access = Call {
+            handler: |ctx, args| {
+                ctx.keys.expire_fields(args.get(1), std::iter::empty());
+                ctx.keys.touch(args.get(1));
+                // A placeholder, which the joiner skips.
+                ctx.out.null();
+                Ok(())
+            },
+            ..*call
+        };
+        let result = self.run_whole(&access, args, output);
+        let is_deferred = result.result == CallResult::Ok;
+        output.copies.extend(is_deferred.then(|| self.data.keyspace_mut().copy_key(call.database, hash, args.get(1))));
+        Some(FragmentResult { is_deferred, ..result })
     }
 }
 

@@ -15,16 +15,135 @@ use crate::runtime::SocketId;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::session::multi::Needs;
-use crate::shard::data::eviction::Demand;
+use crate::session::table::ClientTable;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
+use crate::shard::data::eviction::{Demand, Evictor};
 use crate::shard::limits::{
     BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT, STRING_COPY_WEIGHT,
 };
 use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::Dispatch;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::call::{Call, Route, is_short_stream_read};
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::transactions::Transactions;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::summary::Refusal;
+
+/// Admits commands to a bundle, and charges them to their clients. Its methods run per command and are always inlined,
+/// so that the view is never built in memory.
+struct Gatherer<'a> {
+    env: &'a Env,
+    gates: &'a mut Gates,
+    dispatch: &'a Dispatch,
+    data: &'a mut Data,
+    transactions: &'a Transactions,
+    clients: &'a mut ClientTable,
+    client_memory: &'a mut ClientMemory,
+    pauses: &'a Pauses,
+    metrics: &'a mut Metrics,
+    sequenced: &'a Sequenced,
+}
+
+impl Gatherer<'_> {
+    /// Returns the weight of the drafted command on one shard, if it may be sequenced now.
+    #[inline(always)]
+    fn admit_single(&mut self, id: CommandId, args: &Args<'_>) -> Option<usize> {
+        let Sequenced { draft, summaries, .. } = self.sequenced;
+        let is_admitted = draft.is_free(summaries)
+            && !draft.needs_slow_shard(self.env)
+            && !draft.is_write_refused(summaries, Refusal::AllWrites);
+        let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
+        Some(items + self.extra_weight(id, args, writes)?)
+    }
+
+    /// Returns the weight that a command on one shard has beyond its arguments, or `None` if it may store so much that it
+    /// must be able to wait for eviction.
+    #[inline(always)]
+    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
+        let growth = self.env.commands.get(id).growth;
+        let copies_old_value = writes && self.data.snapshots().is_running();
+        let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
+        let weight = match self.dispatch.cost(id) {
+            _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead if !(copies_old_value || may_decompress) => 0,
+            Cost::UnboundedRead => SEQUENCED_COMMAND_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead | Cost::Unbounded => COSTLY_COMMAND_WEIGHT,
+        };
+        if !(self.gates.memory_limit && growth.is_open_ended()) {
+            return Some(weight);
+        }
+        let bytes_per_key = self.data.growth_allowance(self.env) / SEQUENCED_KEYS_PER_CLIENT;
+        let keys = self.data.expected_growth(self.env, growth, args) / bytes_per_key;
+        (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
+    }
+
+    /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
+    /// path waits or reports the error.
+    #[inline(always)]
+    fn admit_multi_shard(&mut self, client: &Client, request_bytes: usize) -> Option<usize> {
+        let Sequenced { draft, summaries, .. } = self.sequenced;
+        let traits = draft.traits();
+        // A writable replica has to note the expiry of each key that its own clients write.
+        let writes_to_replica =
+            traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
+        let weight = match draft.has_costly_command() && !client.session.modes.from_primary {
+            true => threshold!(SEQUENCED_KEYS_PER_CLIENT),
+            false => draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT,
+        };
+        let is_admitted = !writes_to_replica
+            && !self.gates.cluster
+            && client.tracking.is_none()
+            && draft.is_free(summaries)
+            && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
+            // The bundle, the keys, the log and the stream may each copy the request.
+            && transit::may_allocate(4 * request_bytes)
+            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), Demand::carried(request_bytes)).is_ok());
+        is_admitted.then_some(weight)
+    }
+
+    #[inline(always)]
+    fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
+        let draft = &self.sequenced.draft;
+        let counts = [draft.commands().len(), draft.keys().len()];
+        let traits = draft.traits();
+        self.after_gathering(io, client, counts, traits);
+    }
+
+    #[inline(always)]
+    fn after_gathering(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        [commands, keys]: [usize; 2],
+        traits: CombinedFlags,
+    ) {
+        let counters = &mut self.metrics.stats.counters;
+        counters.sequenced_commands += commands as u64;
+        counters.sequenced_keys += keys as u64;
+        if !traits.may_propagate() {
+            self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(keys));
+        }
+        // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
+        // limit the work that a client can order in advance.
+        if client.output.replies.sequenced_weight() >= threshold!(SEQUENCED_KEYS_PER_CLIENT) {
+            client.paused_by.add(PauseReason::BARRIER);
+        }
+        client.pause_if_too_much_in_flight();
+        if self.env.config.notify_keyspace_events.any() {
+            backpressure::apply(self.clients, io, client);
+        }
+    }
+
+    #[inline]
+    fn evictor(&mut self) -> Evictor<'_> {
+        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, &mut self.metrics.stats.counters)
+    }
+}
 
 impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
@@ -65,7 +184,7 @@ impl Shard {
         {
             return false;
         }
-        let Some(extra_weight) = self.extra_weight(call.id, args, writes) else { return false };
+        let Some(extra_weight) = self.gatherer().extra_weight(call.id, args, writes) else { return false };
         self.metrics.stats.counters.remote_commands_sent += u64::from(owner != self.env.id);
         let origin = Origin { touches: call.touches, ..client.origin() };
         let weight = args.len() - 1 + extra_weight;
@@ -73,7 +192,7 @@ impl Shard {
         let open = self.sequenced.open_bundle(client.socket, false);
         let bytes = self.sequenced.ready[open].add_one_key((origin, call.id, args), traits, hash, owner);
         client.output.replies.add_request_bytes(bytes);
-        self.after_gathering(io, client, [1, 1], traits);
+        self.gatherer().after_gathering(io, client, [1, 1], traits);
         true
     }
 
@@ -84,8 +203,8 @@ impl Shard {
             return false;
         }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
-            true => (UnitKind::Split, self.admit_multi_shard(client, args.request_bytes())),
-            false => (UnitKind::Pipeline, self.admit_single(call.id, args)),
+            true => (UnitKind::Split, self.gatherer().admit_multi_shard(client, args.request_bytes())),
+            false => (UnitKind::Pipeline, self.gatherer().admit_single(call.id, args)),
         };
         let Some(weight) = weight else { return false };
         let is_remote = kind == UnitKind::Pipeline && !self.sequenced.draft.is_all_on(self.env.id);
@@ -97,7 +216,7 @@ impl Shard {
         }
         let origin = Origin { touches: call.touches, ..client.origin() };
         self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((origin, call.id, *args)));
-        self.after_gathering_draft(io, client);
+        self.gatherer().after_gathering_draft(io, client);
         true
     }
 
@@ -116,7 +235,7 @@ impl Shard {
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
             && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));
-        let weight = if qualifies { self.admit_multi_shard(client, multi.bytes()) } else { None };
+        let weight = if qualifies { self.gatherer().admit_multi_shard(client, multi.bytes()) } else { None };
         let Some(weight) = weight else { return false };
         self.metrics.stats.counters.coordinated_commands += 1;
         if let Some(multi) = client.block.queued.take() {
@@ -126,95 +245,23 @@ impl Shard {
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
-        self.after_gathering_draft(io, client);
+        self.gatherer().after_gathering_draft(io, client);
         true
     }
 
-    /// Returns the weight of the drafted command on one shard, if it may be sequenced now.
     #[inline]
-    fn admit_single(&mut self, id: CommandId, args: &Args<'_>) -> Option<usize> {
-        let Sequenced { draft, summaries, .. } = &self.sequenced;
-        let is_admitted = draft.is_free(summaries)
-            && !draft.needs_slow_shard(&self.env)
-            && !draft.is_write_refused(summaries, Refusal::AllWrites);
-        let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
-        Some(items + self.extra_weight(id, args, writes)?)
-    }
-
-    /// Returns the weight that a command on one shard has beyond its arguments, or `None` if it may store so much that it
-    /// must be able to wait for eviction.
-    #[inline]
-    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
-        let growth = self.env.commands.get(id).growth;
-        let copies_old_value = writes && self.data.snapshots().is_running();
-        let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
-        let weight = match self.dispatch.cost(id) {
-            _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
-            Cost::Bounded | Cost::BoundedRead if !(copies_old_value || may_decompress) => 0,
-            Cost::UnboundedRead => SEQUENCED_COMMAND_WEIGHT,
-            Cost::Bounded | Cost::BoundedRead | Cost::Unbounded => COSTLY_COMMAND_WEIGHT,
-        };
-        if !(self.gates.memory_limit && growth.is_open_ended()) {
-            return Some(weight);
-        }
-        let bytes_per_key = self.data.growth_allowance(&self.env) / SEQUENCED_KEYS_PER_CLIENT;
-        let keys = self.data.expected_growth(&self.env, growth, args) / bytes_per_key;
-        (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
-    }
-
-    /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
-    /// path waits or reports the error.
-    fn admit_multi_shard(&mut self, client: &Client, request_bytes: usize) -> Option<usize> {
-        let Sequenced { draft, summaries, .. } = &self.sequenced;
-        let traits = draft.traits();
-        // A writable replica has to note the expiry of each key that its own clients write.
-        let writes_to_replica =
-            traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
-        let weight = match draft.has_costly_command() && !client.session.modes.from_primary {
-            true => threshold!(SEQUENCED_KEYS_PER_CLIENT),
-            false => draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT,
-        };
-        let is_admitted = !writes_to_replica
-            && !self.gates.cluster
-            && client.tracking.is_none()
-            && draft.is_free(summaries)
-            && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
-            // The bundle, the keys, the log and the stream may each copy the request.
-            && transit::may_allocate(4 * request_bytes)
-            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), Demand::carried(request_bytes)).is_ok());
-        is_admitted.then_some(weight)
-    }
-
-    #[inline]
-    fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
-        let draft = &self.sequenced.draft;
-        let counts = [draft.commands().len(), draft.keys().len()];
-        let traits = draft.traits();
-        self.after_gathering(io, client, counts, traits);
-    }
-
-    #[inline(always)]
-    fn after_gathering(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        [commands, keys]: [usize; 2],
-        traits: CombinedFlags,
-    ) {
-        let counters = &mut self.metrics.stats.counters;
-        counters.sequenced_commands += commands as u64;
-        counters.sequenced_keys += keys as u64;
-        if !traits.may_propagate() {
-            self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(keys));
-        }
-        // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
-        // limit the work that a client can order in advance.
-        if client.output.replies.sequenced_weight() >= threshold!(SEQUENCED_KEYS_PER_CLIENT) {
-            client.paused_by.add(PauseReason::BARRIER);
-        }
-        client.pause_if_too_much_in_flight();
-        if self.env.config.notify_keyspace_events.any() {
-            backpressure::apply(&mut self.clients, io, client);
+    fn gatherer(&mut self) -> Gatherer<'_> {
+        Gatherer {
+            env: &self.env,
+            gates: &mut self.gates,
+            dispatch: &self.dispatch,
+            data: &mut self.data,
+            transactions: &self.transactions,
+            clients: &mut self.clients,
+            client_memory: &mut self.client_memory,
+            pauses: &self.pauses,
+            metrics: &mut self.metrics,
+            sequenced: &self.sequenced,
         }
     }
 }

@@ -13,6 +13,9 @@
 //! | run | `running.rs` | Each owner runs its fragments. The last one to finish returns the bundle. |
 //! | reply | `replies.rs`, `deferred.rs` | Joins the fragments' results into replies and one log batch. |
 //!
+//! [`Sequenced`] owns the state. The client's shard works on it through the views `Gatherer`, [`placing::Placer`] and
+//! [`replies::Responder`].
+//!
 //! Invariants
 //! - A bundle takes effect at the moment when it gets its place. It is in every owner's inbox by then.
 //! - A shard *catches up* before it handles an event or a message: it runs, in order, its bundles that have a place.

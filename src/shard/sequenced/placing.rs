@@ -21,11 +21,17 @@ use crate::journal::log::LogBatch;
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::batch::Request;
 use crate::session::client::PauseReason;
+use crate::session::table::ClientTable;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
 use crate::shard::limits::BUNDLE_OFFERS;
+use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::push::tracking::Tracking;
-use crate::shard::transactions::Work;
+use crate::shard::replication::Replication;
+use crate::shard::transactions::{Transactions, Transactor, Work};
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::summary::Refusal;
@@ -33,22 +39,23 @@ use crate::transaction::summary::Refusal;
 /// The diverted units, in one bundle per client.
 type Diverted = Vec<(SocketId, Bundle)>;
 
-impl Shard {
-    /// Places the bundles that are ready. The shard's log batch must be closed. Returns whether this shard has a part
-    /// in them, for which it gets no notification.
-    #[inline]
-    #[must_use]
-    pub(in crate::shard) fn place_bundles(&mut self, io: &mut ShardIo) -> bool {
-        if !self.sequenced.postponed.is_empty() && !self.gates.paused {
-            self.sequenced.ready.append(&mut self.sequenced.postponed);
-        }
-        if self.sequenced.ready.is_empty() {
-            return false;
-        }
-        self.place_ready(io);
-        std::mem::take(&mut self.sequenced.has_own_part)
-    }
+/// Gives bundles their places in the node's order. Acquires and releases the locks of those that need any.
+pub(in crate::shard) struct Placer<'a> {
+    pub(super) env: &'a Env,
+    pub(super) gates: &'a mut Gates,
+    pub(super) dispatch: &'a Dispatch,
+    pub(super) data: &'a mut Data,
+    pub(super) transactions: &'a mut Transactions,
+    pub(super) clients: &'a mut ClientTable,
+    pub(super) pauses: &'a Pauses,
+    pub(super) pubsub: &'a mut PubSub,
+    pub(super) tracking: &'a mut Tracking,
+    pub(super) replication: &'a Replication,
+    pub(super) metrics: &'a mut Metrics,
+    pub(super) sequenced: &'a mut Sequenced,
+}
 
+impl Placer<'_> {
     fn place_ready(&mut self, io: &mut ShardIo) {
         let mut diverted = Diverted::new();
         let mut ready = std::mem::take(&mut self.sequenced.ready);
@@ -66,8 +73,8 @@ impl Shard {
             return self.place_remainder(io, bundle, diverted);
         }
         let is_allowed =
-            !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
-        let needs_locks = invalidates_without_locks(&self.env, &self.tracking, &bundle, &bundle.batch().requests);
+            !is_paused_for(self.gates, bundle.traits) && check_traits(self.env, self.gates, bundle.traits).is_ok();
+        let needs_locks = invalidates_without_locks(self.env, self.tracking, &bundle, &bundle.batch().requests);
         if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
@@ -76,7 +83,7 @@ impl Shard {
                 return self.sequenced.recycle(bundle);
             }
             bundle.is_logged = bundle.writes && self.data.log().is_on();
-            let Err(withdrawn) = self.sequenced.offer(&self.env, &self.tracking, &mut self.metrics, io, bundle) else {
+            let Err(withdrawn) = self.sequenced.offer(self.env, self.tracking, self.metrics, io, bundle) else {
                 return;
             };
             bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
@@ -114,16 +121,16 @@ impl Shard {
             self.draft_unit(bundle, unit);
             let needs_locks = || {
                 bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
-                    || invalidates_without_locks(&self.env, &self.tracking, bundle, bundle.requests(unit))
+                    || invalidates_without_locks(self.env, self.tracking, bundle, bundle.requests(unit))
             };
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
-            if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(&self.gates, unit.traits) {
+            if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
                     diverted.push((unit.socket, self.sequenced.new_bundle()));
                     diverted.len() - 1
                 });
                 diverted[at].1.copy_unit(bundle, unit, &self.sequenced.draft);
-            } else if let Err(error) = check_traits(&self.env, &self.gates, unit.traits) {
+            } else if let Err(error) = check_traits(self.env, self.gates, unit.traits) {
                 self.refuse_unit(bundle, unit, &error);
             } else {
                 kept.copy_unit(bundle, unit, &self.sequenced.draft);
@@ -137,7 +144,7 @@ impl Shard {
     }
 
     fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
-        let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
+        let router = Router { env: self.env, dispatch: self.dispatch, hasher: self.data.keyspace().hasher() };
         let qualifies = self.sequenced.draft.of_requests(router, bundle.batch(), bundle.requests(unit));
         assert!(qualifies, "slots do not move while a shard has bundles");
     }
@@ -155,7 +162,7 @@ impl Shard {
         rest.units.sort_by_key(|unit| unit.sequence.wrapping_sub(base) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
         // So that is done only while invalidations require it.
-        let locked = if may_invalidate(&self.env, rest.traits) { rest.units.len() } else { 1 };
+        let locked = if may_invalidate(self.env, rest.traits) { rest.units.len() } else { 1 };
         let mut first = self.sequenced.new_bundle();
         let mut plan = Plan::new(&self.env.slots, socket);
         for unit in &rest.units[..locked] {
@@ -165,7 +172,7 @@ impl Shard {
         }
         rest.units.drain(..locked);
         rest.is_remainder = true;
-        if is_paused_for(&self.gates, first.traits) {
+        if is_paused_for(self.gates, first.traits) {
             return self.sequenced.postponed.extend([first, rest]);
         }
         self.transactor().begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
@@ -189,9 +196,51 @@ impl Shard {
     }
 
     pub(super) fn unlock_bundle(&mut self, io: &mut ShardIo, transaction: usize) {
-        self.end_transaction(io, transaction);
+        // A bundle or a wave locks only its keys, never the whole node.
+        self.transactor().end_work(io, transaction).debug_assert_unchanged();
         // This may be the end of the tick, and waiters for the locks have to resume.
         io.tick_again();
+    }
+
+    #[inline]
+    fn transactor(&mut self) -> Transactor<'_> {
+        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } = self;
+        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
+    }
+}
+
+impl Shard {
+    /// Places the bundles that are ready. The shard's log batch must be closed. Returns whether this shard has a part
+    /// in them, for which it gets no notification.
+    #[inline]
+    #[must_use]
+    pub(in crate::shard) fn place_bundles(&mut self, io: &mut ShardIo) -> bool {
+        if !self.sequenced.postponed.is_empty() && !self.gates.paused {
+            self.sequenced.ready.append(&mut self.sequenced.postponed);
+        }
+        if self.sequenced.ready.is_empty() {
+            return false;
+        }
+        self.placer().place_ready(io);
+        std::mem::take(&mut self.sequenced.has_own_part)
+    }
+
+    #[inline]
+    pub(in crate::shard) fn placer(&mut self) -> Placer<'_> {
+        Placer {
+            env: &self.env,
+            gates: &mut self.gates,
+            dispatch: &self.dispatch,
+            data: &mut self.data,
+            transactions: &mut self.transactions,
+            clients: &mut self.clients,
+            pauses: &self.pauses,
+            pubsub: &mut self.pubsub,
+            tracking: &mut self.tracking,
+            replication: &self.replication,
+            metrics: &mut self.metrics,
+            sequenced: &mut self.sequenced,
+        }
     }
 }
 

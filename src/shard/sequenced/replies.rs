@@ -4,9 +4,10 @@ use std::mem::{replace, take};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Bundle;
 use super::bundle::{Cut, FragmentResult, Output, Part, Unit, UnitKind};
 use super::deferred::DeferredRead;
+use super::placing::Placer;
+use super::{Bundle, Sequenced};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::Error;
@@ -16,10 +17,17 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Mark, Out, Overflow, Writer};
 use crate::session::batch::{Request, Response};
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::clients::memory::ClientMemory;
+use crate::shard::data::Data;
 use crate::shard::limits::{LONG_SLICE_NS, MIN_CREDIT_BYTES, SLICE_NS};
 use crate::shard::pipeline::Dispatch;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::fairness::Fairness;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::replication::Replication;
 use crate::shard::transactions::multi::execabort_error_for;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 /// Reads one part's output in order.
 #[derive(Default)]
@@ -197,54 +205,21 @@ impl Joiner {
     }
 }
 
-impl Shard {
-    /// Handles a bundle of this shard whose parts have all finished.
-    pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
-        assert!(bundle.sender == self.env.id && self.sequenced.in_flight > 0, "a bundle returns that is not in flight");
-        self.sequenced.in_flight -= 1;
-        let mut joiner = take(&mut self.sequenced.joiner);
-        joiner.readers.resize_with(self.env.shards(), Reader::default);
-        joiner.transit.cover([capacity_of(&joiner.readers)]);
-        let mut log = LogBatch::default();
-        let mut reply_bytes = 0;
-        joiner.key = 0;
-        joiner.has_light_clients = false;
-        for &owner in &bundle.participants {
-            let output = take(&mut *bundle.parts[owner].output());
-            assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
-            log.extend(&output.prelude);
-            joiner.has_light_clients |= output.has_light_clients;
-            reply_bytes += output.replies.buf.len();
-            joiner.readers[owner] = Reader { output, ..Reader::default() };
-        }
-        joiner.has_large_replies = reply_bytes > threshold!(MIN_CREDIT_BYTES);
-        self.sequenced.forecast.on_finished(bundle.read_keys, reply_bytes);
-        for units in bundle.units.chunk_by(|a, b| a.socket == b.socket) {
-            self.answer_units(&bundle, units, &mut joiner, &mut log);
-        }
-        for &owner in &bundle.participants {
-            let mut output = take(&mut joiner.readers[owner].output);
-            debug_assert_eq!(joiner.readers[owner].fragment, output.results.len(), "a fragment was not joined");
-            output.clear();
-            *bundle.parts[owner].output() = output;
-        }
-        self.sequenced.joiner = joiner;
-        if let Some(place) = bundle.placement.place().filter(|_| bundle.is_logged) {
-            log.number = place.batch;
-            self.env.shared.sequencer.submit(&log);
-            // Sending flushes all posted messages, and those may reveal this shard's own writes.
-            self.log_sender().close_log(io);
-            self.log_sender().send_batch(io, Some(Box::new(log)));
-        }
-        if let Some(transaction) = bundle.transaction {
-            self.unlock_bundle(io, transaction);
-        }
-        // An owner may not have dropped its reference yet, and then frees the bundle.
-        if let Some(bundle) = Arc::into_inner(bundle) {
-            self.sequenced.recycle(bundle);
-        }
-    }
+/// Gives clients the replies of returned bundles, including those of deferred reads.
+pub(in crate::shard) struct Responder<'a> {
+    pub(super) env: &'a Env,
+    pub(super) gates: &'a mut Gates,
+    pub(super) dispatch: &'a Dispatch,
+    pub(super) data: &'a mut Data,
+    pub(super) clients: &'a mut ClientTable,
+    pub(super) client_memory: &'a mut ClientMemory,
+    pub(super) fairness: &'a mut Fairness,
+    pub(super) replication: &'a mut Replication,
+    pub(super) metrics: &'a mut Metrics,
+    pub(super) sequenced: &'a mut Sequenced,
+}
 
+impl Responder<'_> {
     /// Answers consecutive units of one client, and appends their writes to `log`.
     fn answer_units(&mut self, bundle: &Arc<Bundle>, units: &[Unit], joiner: &mut Joiner, log: &mut LogBatch) {
         let mut connection = self.clients.remove(units[0].socket);
@@ -323,20 +298,21 @@ impl Shard {
     fn answer_multi_shard(&mut self, client: Option<&mut Client>, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
         if let Some(client) = client {
             let output = &mut client.output;
-            if output.replies.answer_with(unit.sequence, &mut output.ready, |out| {
-                joiner.join_unit(&self.dispatch, bundle, unit, out)
-            }) {
+            if output
+                .replies
+                .answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(self.dispatch, bundle, unit, out))
+            {
                 joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
             }
             for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
                 self.charge_client(client, bundle, request, response);
             }
         } else {
-            joiner.join_unit(&self.dispatch, bundle, unit, &mut Out::default());
+            joiner.join_unit(self.dispatch, bundle, unit, &mut Out::default());
         }
         for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
             self.metrics.record(request.command, response);
-            self.client_memory.note_remote_reply(&mut self.gates, &self.dispatch, request.command, response);
+            self.client_memory.note_remote_reply(self.gates, self.dispatch, request.command, response);
         }
         if unit.kind == UnitKind::Block {
             let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
@@ -357,11 +333,13 @@ impl Shard {
         if self.metrics.charge_and_should_observe(response.nanoseconds) {
             let args = bundle.batch().args(request);
             let bytes = response.reply_bytes as usize;
-            self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
+            self.metrics.observe(self.env, client, request.command, &args, response.nanoseconds, bytes);
         }
         self.replication.applier.note_result(client, request.command, response.result);
     }
+}
 
+impl Placer<'_> {
     /// Answers a unit that will not run.
     pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
         rare_path!("a sequenced unit is refused");
@@ -376,5 +354,71 @@ impl Shard {
             client.output.replies.answer_with(unit.sequence, &mut client.output.ready, write);
             clients.on_remote_reply(&self.env.commands, client);
         });
+    }
+}
+
+impl Shard {
+    /// Handles a bundle of this shard whose parts have all finished.
+    pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
+        assert!(bundle.sender == self.env.id && self.sequenced.in_flight > 0, "a bundle returns that is not in flight");
+        self.sequenced.in_flight -= 1;
+        let mut joiner = take(&mut self.sequenced.joiner);
+        joiner.readers.resize_with(self.env.shards(), Reader::default);
+        joiner.transit.cover([capacity_of(&joiner.readers)]);
+        let mut log = LogBatch::default();
+        let mut reply_bytes = 0;
+        joiner.key = 0;
+        joiner.has_light_clients = false;
+        for &owner in &bundle.participants {
+            let output = take(&mut *bundle.parts[owner].output());
+            assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
+            log.extend(&output.prelude);
+            joiner.has_light_clients |= output.has_light_clients;
+            reply_bytes += output.replies.buf.len();
+            joiner.readers[owner] = Reader { output, ..Reader::default() };
+        }
+        joiner.has_large_replies = reply_bytes > threshold!(MIN_CREDIT_BYTES);
+        self.sequenced.forecast.on_finished(bundle.read_keys, reply_bytes);
+        let mut responder = self.responder();
+        for units in bundle.units.chunk_by(|a, b| a.socket == b.socket) {
+            responder.answer_units(&bundle, units, &mut joiner, &mut log);
+        }
+        for &owner in &bundle.participants {
+            let mut output = take(&mut joiner.readers[owner].output);
+            debug_assert_eq!(joiner.readers[owner].fragment, output.results.len(), "a fragment was not joined");
+            output.clear();
+            *bundle.parts[owner].output() = output;
+        }
+        self.sequenced.joiner = joiner;
+        if let Some(place) = bundle.placement.place().filter(|_| bundle.is_logged) {
+            log.number = place.batch;
+            self.env.shared.sequencer.submit(&log);
+            // Sending flushes all posted messages, and those may reveal this shard's own writes.
+            self.log_sender().close_log(io);
+            self.log_sender().send_batch(io, Some(Box::new(log)));
+        }
+        if let Some(transaction) = bundle.transaction {
+            self.placer().unlock_bundle(io, transaction);
+        }
+        // An owner may not have dropped its reference yet, and then frees the bundle.
+        if let Some(bundle) = Arc::into_inner(bundle) {
+            self.sequenced.recycle(bundle);
+        }
+    }
+
+    #[inline]
+    pub(in crate::shard) fn responder(&mut self) -> Responder<'_> {
+        Responder {
+            env: &self.env,
+            gates: &mut self.gates,
+            dispatch: &self.dispatch,
+            data: &mut self.data,
+            clients: &mut self.clients,
+            client_memory: &mut self.client_memory,
+            fairness: &mut self.fairness,
+            replication: &mut self.replication,
+            metrics: &mut self.metrics,
+            sequenced: &mut self.sequenced,
+        }
     }
 }

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use super::inbox::{Inbox, Link};
 use super::omission::Rule;
 use super::order::{Offer, Placement};
+use super::placing::Placer;
 use super::steps::Share;
 use super::stretch::{StepKind, Stretch};
 use crate::commands::lookup::{CommandId, Commands};
@@ -214,7 +215,7 @@ impl Wave {
             core.with(|shard, io| {
                 shard.run_share(io, &self, Share::Tail);
                 shard.end_transaction(io, fetched);
-                shard.finish_share(io, &self, transaction);
+                shard.placer().finish_share(io, &self, transaction);
                 io.tick_again();
             });
         });
@@ -289,6 +290,29 @@ impl KeyFinder {
     }
 }
 
+impl Placer<'_> {
+    /// Reports that this shard has run its steps of a wave and sent the invalidations for them.
+    pub(super) fn finish_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, transaction, .. }: &WaveOffer) {
+        self.finish_share(io, wave, *transaction);
+    }
+
+    fn finish_share(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
+        if wave.unfinished_shares.fetch_sub(1, AcqRel) > 1 {
+            return;
+        }
+        match transaction {
+            None => wave.mark_applied(io),
+            Some(transaction) if self.env.id == 0 => self.unlock_wave(io, wave, transaction),
+            Some(transaction) => io.post(0, Message::order(Order::UnlockWave { wave: wave.clone(), transaction })),
+        }
+    }
+
+    pub(in crate::shard) fn unlock_wave(&mut self, io: &mut ShardIo, wave: &Wave, transaction: usize) {
+        self.unlock_bundle(io, transaction);
+        wave.mark_applied(io);
+    }
+}
+
 impl Shard {
     fn place_locked_wave(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
         let shared = &self.env.shared;
@@ -318,26 +342,5 @@ impl Shard {
         }
         // The next wave must know whether this one has caused backpressure.
         self.publish_write_refusal(io);
-    }
-
-    /// Reports that this shard has run its steps of a wave and sent the invalidations for them.
-    pub(super) fn finish_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, transaction, .. }: &WaveOffer) {
-        self.finish_share(io, wave, *transaction);
-    }
-
-    fn finish_share(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
-        if wave.unfinished_shares.fetch_sub(1, AcqRel) > 1 {
-            return;
-        }
-        match transaction {
-            None => wave.mark_applied(io),
-            Some(transaction) if self.env.id == 0 => self.unlock_wave(io, wave, transaction),
-            Some(transaction) => io.post(0, Message::order(Order::UnlockWave { wave: wave.clone(), transaction })),
-        }
-    }
-
-    pub(in crate::shard) fn unlock_wave(&mut self, io: &mut ShardIo, wave: &Wave, transaction: usize) {
-        self.unlock_bundle(io, transaction);
-        wave.mark_applied(io);
     }
 }

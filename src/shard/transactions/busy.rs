@@ -162,7 +162,7 @@ impl Shard {
             }
             Work::Task { sender, .. } => sender.send(Err(error)),
             Work::Script(job) => self.on_script_transaction(io, job, Err(error)),
-            Work::Sequenced { bundles, .. } => self.on_bundle_locked(*bundles, Err(error)),
+            Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Err(error)),
             Work::Step { .. } | Work::Serve { .. } => unreachable!("this kind of work is never refused"),
         }
     }

@@ -305,7 +305,7 @@ impl Shard {
             }
             Work::Task { sender, .. } => sender.send(Ok(number)),
             Work::Script(job) => self.on_script_transaction(io, job, Ok(number)),
-            Work::Sequenced { bundles, .. } => self.on_bundle_locked(*bundles, Ok(number)),
+            Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Ok(number)),
         }
     }
 
