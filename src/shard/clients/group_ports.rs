@@ -186,7 +186,7 @@ impl Shard {
         drop(state);
         for fd in connections {
             // The ports' listeners do not follow a change of `tcp-keepalive`.
-            net::prepare_tcp(&fd, super::listeners::keepalive(&self.env.config));
+            net::prepare_tcp(&fd, self.env.config.keepalive());
             self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener: LISTENER_PRIMARY });
         }
         for (denial, client) in denials {

@@ -122,12 +122,8 @@ pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Resul
 /// Applies `tcp-keepalive` to a shard's listeners. Their connections inherit it, which saves five system calls each.
 pub(crate) fn configure(io: &ShardIo, config: &Config) {
     for (_, fd) in io.listeners().filter(|(token, _)| *token != LISTENER_UNIX) {
-        net::prepare_tcp(&fd, keepalive(config));
+        net::prepare_tcp(&fd, config.keepalive());
     }
-}
-
-pub(super) fn keepalive(config: &Config) -> Duration {
-    Duration::from_secs(config.tcp_keepalive.into())
 }
 
 /// Whether connections to this kind of listener (a `LISTENER_*` token) begin with a TLS handshake.
@@ -185,7 +181,7 @@ impl<'a> ListenerOpener<'a> {
     fn new(config: &Config, held: &'a [Vec<(u32, OwnListener)>], free_within: Duration) -> ListenerOpener<'a> {
         ListenerOpener {
             backlog: config.tcp_backlog as i32,
-            keepalive: keepalive(config),
+            keepalive: config.keepalive(),
             free_within,
             held,
             all_held: held.iter().flatten().map(|(_, own)| *own).collect(),

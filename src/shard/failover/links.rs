@@ -8,7 +8,7 @@
 //! - If a link fails, its client is closed. An unanswered command may have run.
 //! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after its window, such a client is closed.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hashbrown::HashMap;
 use tracing::{debug, warn};
@@ -74,7 +74,7 @@ impl ClientLinks {
             host,
             port,
             from: env.config.bind_source_addr.parse().ok(),
-            keepalive: Duration::from_secs(env.config.tcp_keepalive.into()),
+            keepalive: env.config.keepalive(),
             // `Upstream::is_full` is the limit.
             max_unsent_bytes: usize::MAX,
             tls: env.config.replication_tls(),

@@ -153,7 +153,7 @@ impl MigratePool {
             host: endpoint.host.clone(),
             port: endpoint.port,
             from: config.bind_source_addr.parse().ok(),
-            keepalive: Duration::from_secs(config.tcp_keepalive.into()),
+            keepalive: config.keepalive(),
             // No output limit is needed, as only one pipeline is in flight.
             max_unsent_bytes: usize::MAX,
             tls: config.tls.clone().filter(|_| endpoint.uses_tls),
