@@ -245,6 +245,19 @@ impl Shard {
         let started = clock::ticks();
         let mut out = self.clients.take_buffer();
         let outcome = command(self, client, &mut out);
+        self.finish_answer(client, id, args, out, outcome, started);
+    }
+
+    /// Records a command's statistics and queues its reply. It is not generic, so that it is compiled once.
+    fn finish_answer(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        mut out: Out,
+        outcome: Outcome,
+        started: u64,
+    ) {
         let result = match &outcome {
             Ok(()) => CallResult::Ok,
             Err(error) => {

@@ -35,7 +35,7 @@ use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::transactions::Work;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::SlotMap;
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Mode};
@@ -71,6 +71,31 @@ pub(crate) struct TaskCall {
 }
 
 impl TaskCall {
+    /// Creates the `TaskCall` for a command sent by a client.
+    fn of_client(core: Rc<Core<Shard>>, env: &Env, client: &Client, id: CommandId, args: &Args<'_>) -> Rc<TaskCall> {
+        Rc::new(TaskCall {
+            core,
+            args: args.to_owned(),
+            database: client.session.database,
+            proto: client.session.proto,
+            applied: client.session.modes.from_primary,
+            routing: client.routing,
+            client_id: client.id,
+            socket: client.socket,
+            sender: (env.id, client.socket),
+            locked: client.session.modes.in_block,
+            traits: if client.session.modes.from_primary {
+                CombinedFlags::default()
+            } else {
+                CombinedFlags::of(env.commands.get(id))
+            },
+            is_routed: Cell::new(false),
+            reveals_data: Cell::new(false),
+            fixed_now_ms: client.session.modes.in_block.then_some(env.now.unix_ms),
+            script_log: Cell::new(None),
+        })
+    }
+
     /// Creates the `TaskCall` for a command called by a script. The script holds the lock on all keys of the node.
     pub(in crate::shard) fn of_script(
         core: Rc<Core<Shard>>,
@@ -378,27 +403,7 @@ impl Shard {
         );
         client.paused_by.add(PauseReason::TASK);
         self.slot_moves.begin_call();
-        let call = Rc::new(TaskCall {
-            core,
-            args: args.to_owned(),
-            database: client.session.database,
-            proto: client.session.proto,
-            applied: client.session.modes.from_primary,
-            routing: client.routing,
-            client_id: client.id,
-            socket: client.socket,
-            sender: (self.env.id, client.socket),
-            locked: client.session.modes.in_block,
-            traits: if client.session.modes.from_primary {
-                CombinedFlags::default()
-            } else {
-                CombinedFlags::of(self.env.commands.get(id))
-            },
-            is_routed: Cell::new(false),
-            reveals_data: Cell::new(false),
-            fixed_now_ms: client.session.modes.in_block.then_some(self.env.now.unix_ms),
-            script_log: Cell::new(None),
-        });
+        let call = TaskCall::of_client(core, &self.env, client, id, args);
         tasks.spawn(async move {
             let started = clock::ticks();
             let outcome = work(call.clone()).await;

@@ -105,13 +105,9 @@ pub(crate) fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> ControlRequ
     core: &Rc<Core<Shard>>,
     question: F,
 ) -> impl Future<Output = Option<R>> + use<R, F> {
-    let answer = core.with(|shard, io| {
-        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.env.id, token: shard.questions.waiting.insert(sender), of: PhantomData };
-        send_to_control(io, question(answer));
-        receiver
-    });
-    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+    let (answer, result) = expect_answer::<R>(core);
+    core.with(|_, io| send_to_control(io, question(answer)));
+    result
 }
 
 /// Runs `f` on one shard. `f` may answer immediately or later.
@@ -120,18 +116,26 @@ where
     R: Send + 'static,
     F: FnOnce(&mut Shard, &mut ShardIo, Answer<R>) + Send + 'static,
 {
-    let answer = core.with(|shard, io| {
-        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.env.id, token: shard.questions.waiting.insert(sender), of: PhantomData };
-        let job: Job = Box::new(move |shard, io| f(shard, io, answer));
-        if to == shard.env.id {
-            job(shard, io)
-        } else {
-            io.post(to, Message::Question(job))
-        }
-        receiver
+    let (answer, result) = expect_answer::<R>(core);
+    run_on(core, to, Box::new(move |shard, io| f(shard, io, answer)));
+    result
+}
+
+/// Registers a question. Returns the handle for answering it, and the future of the answer.
+#[inline(never)]
+fn expect_answer<R: 'static>(core: &Core<Shard>) -> (Answer<R>, impl Future<Output = Option<R>> + use<R>) {
+    let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
+    let answer = core.with(|shard, _| {
+        let token = shard.questions.waiting.insert(sender);
+        Answer { shard: shard.env.id, token, of: PhantomData }
     });
-    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+    (answer, async move { receiver.await.and_then(|value| value.downcast::<R>().ok()).map(|value| *value) })
+}
+
+/// Runs `job` at once if `to` is this shard, and posts it otherwise.
+#[inline(never)]
+fn run_on(core: &Core<Shard>, to: usize, job: Job) {
+    core.with(|shard, io| if to == shard.env.id { job(shard, io) } else { io.post(to, Message::Question(job)) });
 }
 
 /// The handle with which an executor sends a result back to the task that asked for it.
