@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from statistics import median
 
@@ -40,6 +41,9 @@ KEYS_PER_FILL = 100
 VALUE_SIZES = {"16 KB": 16_000, "64 KB": 64_000, "300 KB": 300_000, "1 MB": 1_000_000, "6 MB": 6_000_000}
 # Fewer than a listener's backlog holds.
 TLS_CLIENTS = 100
+HANDSHAKE_RECORD = b"\x16"
+# A ServerHello with this in place of its random bytes only asks for another hello.
+RETRY_REQUEST = sha256(b"HelloRetryRequest").digest()
 
 
 @dataclass(frozen=True)
@@ -223,11 +227,12 @@ def connections(bench: Bench) -> Iterator[Row]:
 
 def send_hellos(server: Server, port: int, leaves: bool) -> Outcome:
     """The clients connect while the server is stopped, as if it were overloaded."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # The default key share depends on OpenSSL's configuration. A server that wants another one signs nothing.
+    context.set_ecdh_curve("prime256v1")
     output = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
-            ssl.MemoryBIO(), output, server_hostname="bench"
-        ).do_handshake()
+        context.wrap_bio(ssl.MemoryBIO(), output, server_hostname="bench").do_handshake()
     hello = output.read()
     with ExitStack() as stack:
         os.kill(server.pid, signal.SIGSTOP)
@@ -241,7 +246,9 @@ def send_hellos(server: Server, port: int, leaves: bool) -> Outcome:
             client.close()
         os.kill(server.pid, signal.SIGCONT)
         for client in clients[leaving:]:
-            client.recv(1)
+            answer = client.recv(64)
+            if not answer.startswith(HANDSHAKE_RECORD) or RETRY_REQUEST in answer:
+                raise BenchError(f"{server.setup.name} has not accepted the TLS hello")
     server.await_idle()
     return TLS_CLIENTS, {}
 
