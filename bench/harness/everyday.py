@@ -24,7 +24,7 @@ from .programs import BenchError, Kind
 from .ratios import CPU, RATE, Results, Sample, alternate, is_reference, summarize
 from .regressions.cases import make_certificate
 from .runs import Outcome, run_benchmark, run_one_client, with_cpu
-from .servers import FIRST_KEY, HOST, KEY_PREFIX, VALUE, Server, Setup, encode, free_port
+from .servers import HOST, VALUE, Server, Setup, free_port
 from .tables import Row, print_table
 from .turns import Bench, Turn
 
@@ -61,9 +61,7 @@ class Target:
         return with_cpu([self.server, *self.others], run)
 
     def run_alone(self, bench: Bench) -> Sample:
-        line = " ".join(self.load.words).replace(KEY, f"{KEY_PREFIX}{FIRST_KEY}")
-        commands = [encode(*command.split()) for command in line.split(";")]
-        run = partial(run_one_client, self.server, commands, bench.options.turn_seconds)
+        run = partial(run_one_client, self.server, self.load, bench.options.turn_seconds)
         return with_cpu([self.server, *self.others], run)
 
 
@@ -130,19 +128,19 @@ def unpipelined(bench: Bench, *directives: str) -> Iterator[Row]:
 
 
 def many_keys(bench: Bench, keys: int) -> Iterator[Row]:
-    setups, key_range = contenders(bench), ("-r", str(keys))
+    setups = contenders(bench)
     for server in map(bench.server, setups):
         # The reads complete a peer's incremental rehashing, which would otherwise count towards the load.
         for command, words in ("mset", (KEY, VALUE)), ("exists", (KEY,)):
             fill = Load("filling", (command, *words * KEYS_PER_FILL), (command,), 4, Generator.VALKEY)
-            fill = replace(fill, connections_per_thread=1, overrides=(*key_range, "--sequential"))
+            fill = replace(fill, connections_per_thread=1, keys=keys, overrides=("--sequential",))
             run_benchmark(server, fill, bench.options.placement.load, keys // KEYS_PER_FILL + 1)
         if int(server.connection.ask("DBSIZE")[0]) < keys:
             raise BenchError(f"{server.setup.name} holds fewer than {keys} keys")
     for load in SINGLE_GET, SINGLE_SET:
-        yield from at_all_paces(bench, replace(load, overrides=key_range), setups)
+        yield from at_all_paces(bench, replace(load, keys=keys), setups)
     for load in GET, SET:
-        yield from in_turns(bench, replace(load, overrides=key_range), setups)
+        yield from in_turns(bench, replace(load, keys=keys), setups)
 
 
 def replica(bench: Bench) -> Iterator[Row]:

@@ -54,6 +54,8 @@ class Load:
     may_miss: bool = False
     # Further options of the generator. They override the usual ones.
     overrides: tuple[str, ...] = ()
+    # The number of keys from which requests pick at random.
+    keys: int = KEYS
 
     @property
     def connections(self) -> int:
@@ -71,10 +73,10 @@ class Load:
 
     def arguments(self, port: int) -> list[str]:
         if self.generator is not Generator.MEMTIER:
-            shape = f"-c {self.connections} -P {self.pipeline} -r {KEYS} -n {ENDLESS_REQUESTS}"
+            shape = f"-c {self.connections} -P {self.pipeline} -r {self.keys} -n {ENDLESS_REQUESTS}"
             return [*f"-h {HOST} -p {port} -q {shape}".split(), *self.overrides, *self.words]
         shape = f"-t {self.threads} -c {self.connections_per_thread} --pipeline {self.pipeline} -d {len(VALUE)}"
-        keys = f"--key-prefix {KEY_PREFIX} --key-minimum {FIRST_KEY} --key-maximum {FIRST_KEY + KEYS - 1}"
+        keys = f"--key-prefix {KEY_PREFIX} --key-minimum {FIRST_KEY} --key-maximum {FIRST_KEY + self.keys - 1}"
         options = f"-s {HOST} -p {port} {shape} {keys} --distinct-client-seed --test-time={ENDLESS_SECONDS}".split()
         options += self.overrides
         return [*options, "--command", " ".join(self.words).replace(KEY, "__key__")] if self.words else options

@@ -2,16 +2,17 @@
 
 import csv
 import json
+import random
 import re
 import tempfile
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from .loads import Generator, Load
+from .loads import KEY, Generator, Load
 from .programs import BenchError, running
 from .ratios import CPU, P50, P99, RATE, Sample
-from .servers import Server
+from .servers import FIRST_KEY, KEY_PREFIX, Server, encode
 
 # The number of requests in a run, and its figures.
 Outcome = tuple[int, Sample]
@@ -75,12 +76,15 @@ def run_memtier(server: Server, load: Load, cpus: Sequence[int], limit: str) -> 
     return totals["Count"], {RATE: rate / 1000} | latencies
 
 
-def run_one_client(server: Server, commands: Sequence[bytes], seconds: float) -> Outcome:
-    """Repeats a request without a pause. The generators round latencies to 8 µs, which is too coarse for one client."""
-    request = b"".join(commands)
+def run_one_client(server: Server, load: Load, seconds: float) -> Outcome:
+    """Sends requests one by one. The generators round latencies to 8 µs, which is too coarse for one client."""
+    commands = " ".join(load.words).replace(KEY, f"{KEY_PREFIX}{FIRST_KEY}").split(";")
+    template = b"".join(encode(*command.split()) for command in commands).replace(b"%d" % FIRST_KEY, b"%d")
     waits: list[float] = []
     end = time.perf_counter() + seconds
-    while (began := time.perf_counter()) < end or not waits:
+    while time.perf_counter() < end or not waits:
+        request = template % (FIRST_KEY + random.randrange(load.keys))
+        began = time.perf_counter()
         server.connection.socket.sendall(request)
         for _ in commands:
             server.connection.read_reply()
