@@ -37,6 +37,8 @@ PACES = *SHARES, ONE_CLIENT
 # The size of the first run, whose rate decides the size of the others.
 TRIAL_REQUESTS = 2000
 PEAK_ROUNDS = 3
+# A run opens new connections. With fewer requests, their first ones would decide p99 and add to the CPU time.
+MIN_REQUESTS_PER_CONNECTION = 200
 KEYS_PER_FILL = 100
 VALUE_SIZES = {"16 KB": 16_000, "64 KB": 64_000, "300 KB": 300_000, "1 MB": 1_000_000, "6 MB": 6_000_000}
 # Fewer than a listener's backlog holds.
@@ -100,8 +102,11 @@ def in_runs(bench: Bench, load: Load, targets: Sequence[Target], paces: Sequence
     def slowest(results: Results) -> float:
         return min((median(sample[RATE] for sample in own) * 1000 for own in results.values()), default=0)
 
+    def size(rate: float) -> float:
+        return max(rate * seconds, MIN_REQUESTS_PER_CONNECTION * load.connections)
+
     trial = slowest(run_all(1, TRIAL_REQUESTS))
-    peaks = run_all(rounds if PEAK in paces else min(rounds, PEAK_ROUNDS), trial * seconds)
+    peaks = run_all(rounds if PEAK in paces else min(rounds, PEAK_ROUNDS), size(trial))
     for pace in paces:
         if pace == PEAK:
             results = peaks
@@ -109,7 +114,7 @@ def in_runs(bench: Bench, load: Load, targets: Sequence[Target], paces: Sequence
             results = alternate(rounds, {it.server.setup.name: partial(it.run_alone, bench) for it in targets})
         else:
             rate = round(SHARES[pace] * slowest(peaks))
-            results = run_all(rounds, rate * seconds, rate)
+            results = run_all(rounds, size(rate), rate)
         yield from report(f"{load.title}, {pace}", results)
 
 
