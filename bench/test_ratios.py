@@ -1,10 +1,16 @@
-"""Tests how ratios and their spreads are computed and published."""
+"""Tests how ratios and their spreads are computed and published, and what the lone client requests."""
 
 import unittest
+from dataclasses import replace
+from itertools import count
+from unittest.mock import Mock, patch
 
+from harness.loads import GET
 from harness.pages import comparison
 from harness.plot import Panel, plot
 from harness.ratios import CPU, RATE, format_ratio, summarize
+from harness.runs import run_one_client
+from harness.servers import FIRST_KEY, KEY_PREFIX, encode
 
 
 class Ratios(unittest.TestCase):
@@ -23,6 +29,15 @@ class Ratios(unittest.TestCase):
         row = {"load": "GET", RATE: "1", "rate ratio": "0.90 (0.80-0.95)", "CPU ratio": "1.05 (0.90-1.10) tie"}
         self.assertEqual((comparison(row)["rate"], comparison(row)["CPU"]), ("**0.90**", "1.05 tie"))
         self.assertIn(">1.05 tie<", plot([Panel("", [row], {"CPU ratio": ""})]))
+
+
+class Runs(unittest.TestCase):
+    def test_one_client_requests_all_keys_of_its_load(self) -> None:
+        server = Mock()
+        with patch("time.perf_counter", side_effect=count()):
+            run_one_client(server, replace(GET, keys=3), 1000)
+        sent = {call.args[0] for call in server.connection.socket.sendall.call_args_list}
+        self.assertEqual(sent, {encode("get", f"{KEY_PREFIX}{FIRST_KEY + number}") for number in range(3)})
 
 
 if __name__ == "__main__":
