@@ -545,6 +545,7 @@ impl Sentinel {
             // Restart the role timer. The next failover may promote the old primary again, and the time that it spent
             // in its earlier role must not count then.
             replica.role_since = now_ms;
+            replica.was_replica = false;
         }
         for replica in group.replicas.values() {
             self.instance_event(Level::Notice, "+slave", group, replica, "");

@@ -80,6 +80,8 @@ pub(super) struct Instance {
     pub restart: Restart,
     pub role: Role,
     pub role_since: u64,
+    /// Whether the node has reported the role of a replica since the group's last change of primary.
+    pub was_replica: bool,
     /// When the node last changed its role or its primary.
     pub follows_since: u64,
     /// For a misconfigured node: when to check it again, and reconfigure it unless another Sentinel has done so.
@@ -118,6 +120,7 @@ impl Instance {
             restart: Restart::None,
             role: if kind == Kind::Replica { Role::Replica } else { Role::Primary },
             role_since: now_ms,
+            was_replica: false,
             follows_since: now_ms,
             recheck_ms: None,
             rebooted_ms: None,

@@ -169,6 +169,7 @@ impl Sentinel {
         }
         let unknown = report.primary.as_ref().map(|primary| &primary.host).filter(|host| self.names.is_unknown(host));
         self.actions.extend(unknown.map(|name| Action::Resolve { name: name.clone() }));
+        node.was_replica |= report.role == Some(Role::Replica);
         let role = report.role.unwrap_or(node.role);
         let before = std::mem::replace(&mut node.role, role);
         if before != role {
@@ -315,7 +316,8 @@ impl Sentinel {
     fn is_misconfiguration_stable(&mut self, group: &Group, replica: &Instance, since_ms: u64, wait_ms: u64) -> bool {
         let was_up = replica.was_up_for(wait_ms, self.clock.now_ms);
         // A Redis Sentinel notices its own promotion only at its next INFO, and names the old primary until then.
-        let may_be_promoted = was_up && replica.role == Role::Primary && self.has_redis_peer(group);
+        let may_be_promoted =
+            (was_up || replica.was_replica) && replica.role == Role::Primary && self.has_redis_peer(group);
         let delay_ms = if may_be_promoted { self.periods.publish_ms } else { 0 };
         self.is_primary_confirmed(group, since_ms + delay_ms) || self.clock.is_due(since_ms + wait_ms) && was_up
     }

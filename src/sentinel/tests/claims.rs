@@ -123,7 +123,17 @@ fn a_split_vote_ends_once_the_last_peer_abstains_in_this_election() {
 
 #[test]
 fn a_redis_peer_gets_time_to_announce_its_promotion() {
+    assert_late_demotion(sentinel_with_redis_peers());
+}
+
+#[test]
+fn a_redis_peer_may_promote_a_replica_that_was_just_down() {
     let mut sentinel = sentinel_with_redis_peers();
+    sentinel.groups.get_mut("group").unwrap().replicas.get_mut("10.0.0.2:6379").unwrap().last_down_ms = Some(1);
+    assert_late_demotion(sentinel);
+}
+
+fn assert_late_demotion(mut sentinel: Sentinel) {
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.1,6379,0");
     let demoted_ms = (10..30_000).step_by(10).find(|&now_ms| {
         sentinel.handle(Event::Woken, now_ms);
