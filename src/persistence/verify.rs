@@ -27,8 +27,8 @@ const RDB_HEAD_BYTES: u64 = 4096;
 
 /// What an operator can do about damage in an append-only file.
 pub(crate) const ADVICE: &str = "Restore the whole folder from a backup. If it was edited on purpose, run 'basalt \
-    check-aof --accept-edits' on its manifest. To give up all writes from damage in the last file on, run 'basalt \
-    check-aof --fix'. A member of a group needs none of this: start it, and it copies the primary.";
+    check-aof --accept-edits' on its manifest. If the damage is in the last file, 'basalt check-aof --fix' drops all \
+    writes from there to the end. A member of a group needs none of this: start it, and it copies the primary.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {

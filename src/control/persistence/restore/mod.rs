@@ -494,8 +494,11 @@ impl ControlExecutor {
             self.end_reloading(io);
             return answer.send(io, Ok(()));
         }
-        let from = if files.is_some() { "append only file" } else { "disk" };
-        info!("DB loaded from {from}: {took:.3} seconds, keys loaded: {keys}");
+        if files.is_some() {
+            info!("DB loaded from append only file: {took:.3} seconds, keys loaded: {keys} before its commands ran");
+        } else {
+            info!("DB loaded from disk: {took:.3} seconds, keys loaded: {keys}");
+        }
         if skipped_commands > 0 {
             warn!("{skipped_commands} commands of the append-only file failed and were skipped.");
         }
