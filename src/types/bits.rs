@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use crate::base::prefetch;
 use crate::base::simd::vectorised;
 
 /// The number of bytes that a search skips with one branch.
@@ -60,17 +61,35 @@ pub(crate) fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
 }
 
 fn popcount(bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let mut count: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    /// The CPU's own prefetcher stops at the end of each page, so a long bitmap would wait for memory there.
+    const PREFETCH_AHEAD_BYTES: usize = 4096;
+    const BLOCK_BYTES: usize = 512;
+    const CACHE_LINE_BYTES: usize = 64;
+
+    let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
     vectorised(
         #[inline(always)]
         move || {
-            for word in words {
-                count += u64::from(u64::from_ne_bytes(*word).count_ones());
+            let mut count = popcount_block(rest);
+            for block in blocks {
+                for line in block.as_chunks::<CACHE_LINE_BYTES>().0 {
+                    prefetch::line(line.as_ptr().wrapping_add(PREFETCH_AHEAD_BYTES));
+                }
+                count += popcount_block(block);
             }
             count
         },
     )
+}
+
+#[inline(always)]
+fn popcount_block(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let mut count: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    for word in words {
+        count += u64::from(u64::from_ne_bytes(*word).count_ones());
+    }
+    count
 }
 
 /// Returns the offset, from the start of `bytes`, of the first `wanted` bit in `range`. The range must lie within
@@ -128,6 +147,16 @@ mod tests {
                 bytes[at] ^= 1;
                 assert_eq!(find(&bytes, wanted, 0..len as u64 * 8), Some(at as u64 * 8 + 7));
             }
+        }
+    }
+
+    #[test]
+    fn a_count_covers_whole_blocks_and_the_rest() {
+        let bytes: Vec<u8> = (0..1600_u32).map(|index| (index % 251) as u8).collect();
+        let mut expected = 0;
+        for (len, byte) in bytes.iter().enumerate() {
+            assert_eq!(popcount(&bytes[..len]), expected, "{len} bytes");
+            expected += u64::from(byte.count_ones());
         }
     }
 
