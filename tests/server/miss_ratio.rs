@@ -57,7 +57,8 @@ fn the_estimates_match_the_keys_that_fit_at_the_other_sizes() {
         let maxmemory = limit_memory(&mut conn);
         read_uniformly(&mut conn, &mut rng, 3 * KEYS);
         conn.ok("CONFIG RESETSTAT");
-        read_uniformly(&mut conn, &mut rng, 2 * KEYS);
+        // With this many reads, the estimates have a standard deviation below 0.01.
+        read_uniformly(&mut conn, &mut rng, 16 * KEYS);
         let estimates = estimates(&mut conn);
         for (estimate, size) in estimates.into_iter().zip([maxmemory / 2, maxmemory * 2]) {
             conn.ok(&format!("CONFIG SET maxmemory {size}"));
