@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use super::world::{Peer, World};
+use super::world::{Peer, World, first_key};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
 use crate::keyspace::Rng;
@@ -19,8 +19,7 @@ use crate::slots::SlotMap;
 
 /// Returns a key owned by the given shard of a two-shard node.
 pub(super) fn key(core: usize, name: &str) -> String {
-    let keys = (0..).map(|n| format!("{name}{n}"));
-    keys.into_iter().find(|key| SlotMap::even(2).shard_of_key(key.as_bytes()) == core).expect("there are enough")
+    first_key(&SlotMap::even(2), core, name)
 }
 
 /// A simulated node of two shards with one key on each. A client of the first shard has locked both keys in a MULTI

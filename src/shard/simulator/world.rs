@@ -36,6 +36,12 @@ const START_MS: u64 = 900_000_000_000;
 /// Number of rounds without activity after which a node counts as idle.
 const QUIET_ROUNDS: usize = 3;
 
+/// Returns the first of the keys `{prefix}0`, `{prefix}1` and so on that `shard` owns.
+pub(super) fn first_key(slots: &SlotMap, shard: usize, prefix: &str) -> String {
+    let mut keys = (0..).map(|n| format!("{prefix}{n}"));
+    keys.find(|key| slots.shard_of_key(key.as_bytes()) == shard).expect("there are enough")
+}
+
 /// A client, identified by its shard and socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
@@ -88,8 +94,7 @@ impl World {
 
     /// Returns a key of a shard.
     pub(super) fn key_on(&self, shard: usize) -> String {
-        let owner = |name: &String| self.with(0, |own, _| own.env.slots.shard_of_key(name.as_bytes()));
-        (0..).map(|n| format!("k{n}")).find(|name| owner(name) == shard).expect("there are enough")
+        self.with(0, |own, _| first_key(&own.env.slots, shard, "k"))
     }
 
     // Clients
