@@ -10,7 +10,7 @@ use super::cluster::{ClusterPart, SlotRemover};
 use super::data::Data;
 use super::data::eviction::Evictor;
 use super::failover::Failover;
-use super::pipeline::admission::{GateKeeper, Gates};
+use super::pipeline::admission::{Gates, gate_keeper};
 use super::pipeline::metrics::Metrics;
 use super::push::monitor::Monitors;
 use super::push::tracking::{Invalidator, Tracking};
@@ -55,19 +55,7 @@ impl ModeSwitch<'_> {
 
     #[inline]
     pub(super) fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            client_memory: self.client_memory,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 
     #[inline]

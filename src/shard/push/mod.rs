@@ -19,7 +19,7 @@ use super::data::Data;
 use super::data::key_changes::Author;
 use super::failover::Failover;
 use super::limits::{TRACKING_EVICTION_BYTES_PER_TICK, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
-use super::pipeline::admission::{GateKeeper, Gates};
+use super::pipeline::admission::{Gates, gate_keeper};
 use super::pipeline::call::Call;
 use super::pipeline::metrics::Metrics;
 use super::rebalance::slot_moves::SlotMoves;
@@ -121,19 +121,7 @@ impl ReadTracker<'_> {
 
     #[inline]
     pub(super) fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            client_memory: self.client_memory,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 }
 

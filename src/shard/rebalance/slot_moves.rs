@@ -12,7 +12,7 @@ use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::{Data, MovedData};
 use crate::shard::failover::Failover;
-use crate::shard::pipeline::admission::{GateKeeper, Gates};
+use crate::shard::pipeline::admission::{Gates, gate_keeper};
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::monitor::Monitors;
 use crate::shard::push::tracking::Tracking;
@@ -182,19 +182,7 @@ impl SlotMover<'_> {
 
     #[inline]
     fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            client_memory: self.client_memory,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 }
 

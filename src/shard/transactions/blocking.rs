@@ -32,7 +32,7 @@ use crate::shard::control::{Acknowledged, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::failover::Failover;
 use crate::shard::pipeline::admission::redirect::redirect_error;
-use crate::shard::pipeline::admission::{GateKeeper, Gates};
+use crate::shard::pipeline::admission::{Gates, gate_keeper};
 use crate::shard::pipeline::call::Call;
 use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::pipeline::metrics::Metrics;
@@ -289,19 +289,7 @@ impl Waits<'_> {
 
     #[inline]
     fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            client_memory: self.client_memory,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 }
 

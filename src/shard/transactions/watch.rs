@@ -15,7 +15,7 @@ use crate::shard::data::Data;
 use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::failover::Failover;
 use crate::shard::mesh::tasks::TaskCall;
-use crate::shard::pipeline::admission::{GateKeeper, Gates};
+use crate::shard::pipeline::admission::{Gates, gate_keeper};
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::monitor::Monitors;
 use crate::shard::push::pubsub::PubSub;
@@ -139,19 +139,7 @@ impl Watcher<'_> {
 
     #[inline]
     fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            client_memory: self.client_memory,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 }
 

@@ -86,6 +86,25 @@ pub(in crate::shard) struct GateKeeper<'a> {
     pub slot_moves: &'a SlotMoves,
 }
 
+/// Borrows a [`GateKeeper`] from the shard, or from a view that has the same parts under the same names.
+macro_rules! gate_keeper {
+    ($parts:ident) => {
+        $crate::shard::pipeline::admission::GateKeeper {
+            env: &$parts.env,
+            gates: &mut $parts.gates,
+            data: &mut $parts.data,
+            transactions: &$parts.transactions,
+            client_memory: &$parts.client_memory,
+            pauses: &$parts.pauses,
+            tracking: &$parts.tracking,
+            monitors: &$parts.monitors,
+            failover: &$parts.failover,
+            slot_moves: &$parts.slot_moves,
+        }
+    };
+}
+pub(in crate::shard) use gate_keeper;
+
 impl GateKeeper<'_> {
     /// Recomputes the gates (the flags that enable rarely needed checks) from the shard's state.
     pub(in crate::shard) fn recompute(&mut self) {
@@ -120,18 +139,6 @@ impl GateKeeper<'_> {
 impl Shard {
     /// Recomputes the gates after a change to the state that they summarise.
     pub(crate) fn set_gates(&mut self) {
-        let mut keeper = GateKeeper {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &self.transactions,
-            client_memory: &self.client_memory,
-            pauses: &self.pauses,
-            tracking: &self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            slot_moves: &self.slot_moves,
-        };
-        keeper.recompute();
+        gate_keeper!(self).recompute();
     }
 }

@@ -56,8 +56,8 @@ mod gates;
 pub(crate) mod node_state;
 pub(crate) mod redirect;
 
-pub(in crate::shard) use gates::GateKeeper;
 pub(crate) use gates::Gates;
+pub(in crate::shard) use gates::{GateKeeper, gate_keeper};
 use redirect::redirect_error;
 use tracing::warn;
 
