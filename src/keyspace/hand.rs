@@ -1,6 +1,5 @@
 //! Visits the segments of several tables in steps, between which the tables may change.
 
-use super::entry::Entry;
 use super::segment::Segment;
 use super::table::Table;
 
@@ -23,7 +22,6 @@ impl Hand {
             Some(position) => Hand { position, ..self },
             None => Hand { table: self.table + 1, position: 0 },
         };
-        table.segment(number).iter().for_each(Entry::prefetch_header);
         Some((table.segment_mut(number), next))
     }
 }

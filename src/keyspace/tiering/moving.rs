@@ -105,6 +105,7 @@ impl Keyspace {
                 mover.pass_ended_ms = now_ms;
                 return true;
             };
+            segment.iter().for_each(Entry::prefetch_header);
             for entry in segment.iter() {
                 for part in entry.stub().into_iter().flat_map(Stub::parts_to_move) {
                     mover.add(part, Move { db: hand.table, hash: self.hasher.hash(entry.key()), is_promotion: false });

@@ -98,6 +98,7 @@ impl Keyspace {
                 }
                 break;
             };
+            segment.iter().for_each(Entry::prefetch_header);
             let mut spared_bytes = 0;
             for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
                 let Some(len) = entry.spillable_len(*takes_collections) else { continue };
