@@ -3,7 +3,7 @@
 #
 #     deploy/sentinel/start.sh [DIRECTORY]
 #
-# Started again with the same directory, they go on as they were.
+# Run again with the same directory, it starts the processes that are not running, with their data and ports.
 # BASALT names the binary, PORT the first of six ports to use in place of 6379 to 6381 and 26379 to 26381.
 set -eu
 
@@ -25,10 +25,19 @@ for name in primary replica-1 replica-2 sentinel-1 sentinel-2 sentinel-3; do
         printf '\ndaemonize yes\ndir "%s"\nlogfile "%s"\npidfile "%s"\n' \
             "$dir/$name" "$dir/$name.log" "$dir/$name.pid" >>"$file"
     fi
+    # A crash leaves the pid file behind, and another process may then take the pid or the port.
+    if [ -e "$dir/$name.pid" ] && kill -0 "$(cat "$dir/$name.pid")" 2>/dev/null &&
+        "$binary" --healthcheck alive -p "$(sed -n 's/^port //p' "$file")" >/dev/null 2>&1; then
+        continue
+    fi
     case $name in
     sentinel-*) "$binary" --sentinel "$file" ;;
     *) "$binary" "$file" ;;
-    esac
+    esac || {
+        echo "Cannot start $name from $file. If its port is in use, set PORT and name a new directory." >&2
+        echo "Any processes started so far keep running. To end them: kill \$(cat '$dir'/*.pid)" >&2
+        exit 1
+    }
 done
 
 cat <<END

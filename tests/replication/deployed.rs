@@ -3,9 +3,7 @@
 use crate::common::deployment::Deployment;
 use crate::common::node::Info;
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
-use crate::common::server::basalt_binary;
 use crate::common::{Conn, Flavour, Launch, wait_up_to};
-use std::process::Command;
 
 /// Fetches a node's INFO. This can fail, because Sentinels disconnect a node's clients when they change its role.
 fn node_info(port: u16) -> std::io::Result<Info> {
@@ -39,8 +37,7 @@ fn one_command_starts_a_group_that_fails_over() {
     wait_up_to(FAILOVER_TIMEOUT, "a replica takes over", || {
         sentinel.cmd("SENTINEL GET-PRIMARY-ADDR-BY-NAME group").items()[1].text() != port.to_string()
     });
-    let file = group.dir.path().join("primary.conf");
-    let status = Command::new(basalt_binary()).arg(file).status().expect("the old primary starts");
-    assert!(status.success());
+    // The script starts the old primary beside the five running processes.
+    group.run_script();
     wait_up_to(FAILOVER_TIMEOUT, "the old primary is a replica", || node_info(port).is_ok_and(|info| info.link_up()));
 }
