@@ -263,6 +263,16 @@ fn raised_encoding_limits_lower_the_memory_estimate() {
 }
 
 #[test]
+fn a_folder_in_place_of_the_node_is_reported_with_the_order_of_the_arguments() {
+    let folder = TempDir::new();
+    // A name with an empty label fails without a DNS query.
+    for misplaced in ["./monday", "monday..1"] {
+        let line = format!("backup {} {misplaced} --wait 0", folder.path().display());
+        assert_fails(&line, "The order is FOLDER HOST[:PORT]");
+    }
+}
+
+#[test]
 fn a_missing_command_ends_the_backup_at_once() {
     for command in ["SYNC", "REPLCONF", "ACL"] {
         let source = Server::basalt(&["--rename-command", command, "hidden"]);

@@ -18,7 +18,8 @@ mod sample;
 mod scan;
 mod upload;
 
-use std::io;
+use std::io::{self, Write};
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -27,7 +28,7 @@ pub(super) use create::create;
 pub(super) use restore::restore;
 
 use super::arguments::{begin_resumable, flag, node, resumable};
-use super::client::Options;
+use super::client::{Address, NODE_PORT, Options};
 use primaries::Deployment;
 
 fn command(name: &'static str, about: &str, folder_help: &'static str) -> Command {
@@ -55,6 +56,15 @@ pub(super) fn restore_command() -> Command {
 
 /// Reads the arguments that both tools have.
 fn start(matches: &ArgMatches) -> io::Result<(PathBuf, Deployment)> {
+    // Only a warning, because the name of a node that is starting may resolve later. The argument is not shown,
+    // because a misplaced URL may contain a password.
+    if matches.get_one::<String>("node").is_some_and(|node| !resolves(node)) {
+        writeln!(io::stderr(), "Warning: the second argument is not a known host. The order is FOLDER HOST[:PORT].")?;
+    }
     let seed = Options::of_node(matches)?;
     Ok((matches.get_one("folder").cloned().unwrap_or_default(), Deployment::new(seed, begin_resumable(matches))))
+}
+
+fn resolves(node: &str) -> bool {
+    Address::parse(node, NODE_PORT).is_ok_and(|address| (address.host, address.port).to_socket_addrs().is_ok())
 }
