@@ -46,6 +46,19 @@ impl Directive {
     }
 }
 
+impl Config {
+    /// Logs a warning if `shards-active` exceeds the number of shards, given that the process has `started` shards.
+    pub(crate) fn warn_of_capped_shards(&self, started: usize) {
+        let wanted = self.shards_active as usize;
+        let most = *self.active_shards(started).end();
+        if wanted > most {
+            tracing::warn!(
+                "'shards-active {wanted}' is capped at the number of shards, {most}. To use more, raise 'shards'."
+            );
+        }
+    }
+}
+
 /// Returns whether the locale orders strings by their bytes. UTF-8 keeps the order of code points, so C.UTF-8 does too.
 fn compares_bytes(locale: &str) -> bool {
     matches!(locale.split('.').next(), Some("" | "C" | "POSIX"))

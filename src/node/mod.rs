@@ -144,6 +144,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     if config.file.is_none() {
         warn!("No config file given, using the default config. To give one, use: basalt /path/to/basalt.conf");
     }
+    config.warn_of_capped_shards(shards);
     config.log_maxmemory();
     config.tls = load_tls(&config)?;
     if !await_room(&config, &signals) {

@@ -107,6 +107,20 @@ fn a_slot_with_slow_commands_gets_the_second_shard_to_itself() {
 }
 
 #[test]
+fn more_active_shards_than_shards_are_accepted_with_one_warning() {
+    let server = start(&["--shards-active", "6"]);
+    let mut conn = server.conn();
+    for change in ["maxmemory-samples 7", "shards-active 7", "shards 5 shards-active 5", "shards 3"] {
+        conn.ok(&format!("CONFIG SET {change}"));
+    }
+    for (wanted, most) in [(6, 4), (7, 4), (5, 3)] {
+        let warning = format!("'shards-active {wanted}' is capped at the number of shards, {most}.");
+        wait_until(&warning, || server.log().contains(&warning));
+    }
+    assert_eq!(server.log().matches("is capped at").count(), 3);
+}
+
+#[test]
 fn a_pause_postpones_a_requested_move() {
     let server = start(&[]);
     let mut conn = server.conn();

@@ -125,6 +125,10 @@ pub(crate) async fn set(
         readers::set_older(new.rdb_older_readers);
         let warnings = changed.iter().filter_map(|change| change.directive.warning(&new));
         warnings.for_each(|warning| warn!("CONFIG SET: {warning}"));
+        if sets_shards || is_changed("shards-active") {
+            let planned = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
+            new.warn_of_capped_shards(planned);
+        }
         if is_changed("maxmemory") {
             new.log_maxmemory();
             warn_of_lower_limit(&new);
