@@ -162,11 +162,13 @@ impl Group {
                 unheard.join(" ")
             ),
         };
-        let loss = format!("{data} Later acknowledged writes are lost; the last epoch was {}.{silent}", record.epoch);
+        let details = format!("the last epoch was {}.{silent}", record.epoch);
         if !is_forced {
-            return Err(format!("ERR {loss} To go on, send GROUP RECOVER FORCE."));
+            return Err(format!(
+                "ERR {data} Later acknowledged writes would be lost; {details} To go on, send GROUP RECOVER FORCE."
+            ));
         }
-        warn!("Group: recovering by force. {loss}");
+        warn!("Group: recovering by force. {data} Later acknowledged writes are lost; {details}");
         let record = record.clone();
         let next = self.recovered(&record);
         self.enter_generation(Committed { position: LogPosition::ZERO, config: next.raft_config(), record: next });

@@ -122,7 +122,7 @@ fn a_majority_without_its_data_stops_until_it_is_recovered() {
         assert_refused(&group[member], "GET key", "NOQUORUM");
     }
     assert_refused(&group[0], "GROUP RECOVER FORCE", &format!("{} has newer data", group[2].address));
-    assert_refused(&group[2], "GROUP RECOVER", "Later acknowledged writes are lost");
+    assert_refused(&group[2], "GROUP RECOVER", "Later acknowledged writes would be lost");
     assert_refused(&group[2], "SET key 2", "NOQUORUM");
     group[2].conn().ok("GROUP RECOVER FORCE");
     group.settle();
