@@ -145,6 +145,14 @@ fn redis_starts_from_files_created_by_basalt() {
 }
 
 #[test]
+fn the_first_base_file_has_a_creation_time() {
+    let server = Server::basalt(&["--appendonly", "yes"]);
+    let base = fs::read(server.dir().join("appendonlydir/appendonly.aof.1.base.rdb")).expect("a base file");
+    let value = base.windows(7).find_map(|bytes| bytes.strip_prefix(b"ctime")).expect("the field");
+    assert_ne!(value, b"\xc0\x00", "the time is the integer 0");
+}
+
+#[test]
 fn the_single_file_of_redis_6_is_taken_over() {
     let launch = Launch::redis();
     let dir = launch.shared_dir();

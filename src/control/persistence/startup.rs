@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
 use super::{Names, aof_names};
+use crate::base::clock;
 use crate::config::Config;
 use crate::persistence::annotations::position_annotation;
 use crate::persistence::append_only::manifest_path;
@@ -135,7 +136,8 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
         Err(error) => return Err(format!("{} cannot be read: {error}", snapshot.display())),
     }
     if config.appendonly {
-        let base = empty_rdb(&SnapshotHeader::default(), id, 0);
+        let header = SnapshotHeader { unix_s: clock::unix_ms() / 1000, ..SnapshotHeader::default() };
+        let base = empty_rdb(&header, id, 0);
         let head = part_head(&position_annotation(id, 0, 0), None);
         let created = AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &head);
         found.files = Some(created.map_err(|error| error.to_string())?);
