@@ -23,5 +23,3 @@ pub(crate) use links::{Links, Target};
 pub(crate) use listen::{ListenError, OwnListener, addresses_overlap, check_address_is_free, listen_tcp, listen_unix};
 pub use resolver::LOOKUP_PATIENCE;
 pub(crate) use resolver::Resolver;
-
-pub(crate) use crate::runtime::detect_hang_ups;

@@ -25,7 +25,7 @@ use crate::acl::member::{accepts_reply, greeting};
 use crate::config::PrimaryAddress;
 use crate::control::group::describe_refusal;
 use crate::net::{self, Links, Target};
-use crate::runtime::{Event, SocketId};
+use crate::runtime::{Event, SocketId, detect_hang_ups};
 use crate::shard::{
     MAX_CLIENTS_ERROR_REPLY, NOT_THE_PRIMARY, PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode,
 };
@@ -47,7 +47,7 @@ struct Caller {
 impl Caller {
     /// Whether the client has stopped waiting. Its commands must not run then: a pop would lose its element.
     fn has_left(&self, now: Instant) -> bool {
-        now >= self.arrived + HALF_CLOSED_WAIT && net::detect_hang_ups(&[self.fd.as_raw_fd()]) == [true]
+        now >= self.arrived + HALF_CLOSED_WAIT && detect_hang_ups(&[self.fd.as_raw_fd()]) == [true]
     }
 }
 

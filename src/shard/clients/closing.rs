@@ -6,8 +6,7 @@ use std::os::fd::RawFd;
 use tracing::{info, warn};
 
 use super::evicting::is_stalled;
-use crate::net;
-use crate::runtime::SocketId;
+use crate::runtime::{SocketId, detect_hang_ups};
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
 use crate::shard::cluster::stranded;
 use crate::shard::data::tier;
@@ -131,7 +130,7 @@ impl Shard {
             return;
         }
         let fds: Vec<RawFd> = sockets.iter().map(|socket| io.fd(*socket).unwrap_or(-1)).collect();
-        let gone = sockets.iter().zip(net::detect_hang_ups(&fds)).filter(|(_, gone)| *gone);
+        let gone = sockets.iter().zip(detect_hang_ups(&fds)).filter(|(_, gone)| *gone);
         for (socket, _) in gone {
             // Unread input must be executed first, unless the client is blocked: then its later commands never run.
             let waits = self.clients.get(*socket).is_some_and(|client| client.paused_by.has(PauseReason::BLOCKED));

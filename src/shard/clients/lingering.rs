@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
-use crate::net;
 use crate::resp::{ColdOutput, Out};
-use crate::runtime::{Core, SocketId};
+use crate::runtime::{Core, SocketId, detect_hang_ups};
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
 use crate::shard::data::tier::{FetchCredit, TIER_POLL, fetch};
@@ -128,7 +127,7 @@ async fn send_cold_output(core: &Core<Shard>, socket: SocketId, outputs: Vec<Col
 /// Continues sending on each socket, and closes those that are finished.
 fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
     let fds: Vec<RawFd> = lingering.iter().map(|lingering| io.fd(lingering.socket).unwrap_or(-1)).collect();
-    let mut hang_ups = net::detect_hang_ups(&fds).into_iter();
+    let mut hang_ups = detect_hang_ups(&fds).into_iter();
     lingering.retain_mut(|Lingering { socket, unsent, cold_sender }| {
         let has_input_ended = hang_ups.next() == Some(true) && io.unread_bytes(*socket) == 0;
         if !has_input_ended {
