@@ -206,7 +206,11 @@ fn frees_in_steps() {
 fn random_picks_are_nearly_uniform() {
     const COUNT: usize = 3000;
     const PICKS: usize = COUNT * 400;
-    let dict = dict_with_members(COUNT);
+    // With the process's random hash seed, some element would leave the bounds once in about 5000 runs.
+    let mut dict = Dict::new();
+    for hash in std::iter::repeat_with(rng(3)).take(COUNT) {
+        dict.insert(hash, FixedHashElement::new(hash));
+    }
     let mut roll = rng(1);
     let mut picked = HashMap::<Vec<u8>, usize>::new();
     for _ in 0..PICKS {
