@@ -11,6 +11,41 @@ const REGISTERS_BYTES: usize = REGISTERS * BITS / 8;
 /// Length of a dense value.
 pub(super) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS_BYTES;
 
+/// The number of groups of four registers.
+const GROUPS: usize = REGISTERS / 4;
+
+/// All registers, with a byte for each. Register `i` is `planes[i % 4][i / 4]`: that saves the shuffles which would take
+/// most of the time of a vectorised [`merge`] or [`pack`].
+#[derive(Clone, Debug)]
+pub(super) struct Unpacked {
+    planes: [[u8; GROUPS]; 4],
+}
+
+impl Unpacked {
+    pub(super) const ZERO: Unpacked = Unpacked { planes: [[0; GROUPS]; 4] };
+
+    /// Sets a register to `value`, unless it is already larger.
+    #[inline]
+    pub(super) fn raise(&mut self, index: usize, value: u8) {
+        let register = &mut self.planes[index % 4][index / 4];
+        *register = value.max(*register);
+    }
+
+    pub(super) fn in_order(&self) -> Registers {
+        let mut registers = [0; REGISTERS];
+        vectorised(
+            #[inline(always)]
+            || {
+                let [first, second, third, fourth] = &self.planes;
+                for (at, group) in registers.as_chunks_mut::<4>().0.iter_mut().enumerate() {
+                    [group[0], group[1], group[2], group[3]] = [first[at], second[at], third[at], fourth[at]];
+                }
+            },
+        );
+        registers
+    }
+}
+
 /// Unpacks four registers from three bytes.
 #[inline(always)]
 fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
@@ -41,12 +76,14 @@ pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
 }
 
 /// Packs all registers of `from` into `registers`.
-pub(super) fn pack(from: &Registers, registers: &mut [u8]) {
+pub(super) fn pack(from: &Unpacked, registers: &mut [u8]) {
     let quads = registers.as_chunks_mut::<3>().0;
     vectorised(
         #[inline(always)]
         || {
-            for (quad, &[a, b, c, d]) in quads.iter_mut().zip(from.as_chunks::<4>().0) {
+            let [first, second, third, fourth] = &from.planes;
+            for (at, quad) in quads[..GROUPS].iter_mut().enumerate() {
+                let [a, b, c, d] = [first[at], second[at], third[at], fourth[at]];
                 *quad = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
             }
         },
@@ -54,13 +91,17 @@ pub(super) fn pack(from: &Registers, registers: &mut [u8]) {
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
-pub(super) fn merge(registers: &[u8], into: &mut Registers) {
+pub(super) fn merge(registers: &[u8], into: &mut Unpacked) {
     vectorised(
         #[inline(always)]
         || {
-            for (values, quad) in into.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks::<3>().0) {
+            let [first, second, third, fourth] = &mut into.planes;
+            for (at, quad) in registers.as_chunks::<3>().0[..GROUPS].iter().enumerate() {
                 let [a, b, c, d] = unpack([quad[0], quad[1], quad[2]]);
-                *values = [values[0].max(a), values[1].max(b), values[2].max(c), values[3].max(d)];
+                first[at] = first[at].max(a);
+                second[at] = second[at].max(b);
+                third[at] = third[at].max(c);
+                fourth[at] = fourth[at].max(d);
             }
         },
     );
@@ -68,19 +109,19 @@ pub(super) fn merge(registers: &[u8], into: &mut Registers) {
 
 /// Counts the unpacked registers that hold each value. Few values occur, so one vectorised pass for each is quicker than
 /// an increment for each register.
-pub(super) fn unpacked_histogram(registers: &Registers) -> Histogram {
+pub(super) fn unpacked_histogram(registers: &Unpacked) -> Histogram {
     const LANES: usize = 64;
-    /// The count of a lane within a block must fit in a byte.
-    const BLOCK: usize = 64 * LANES;
+    // The count of a lane within a plane must fit in a byte.
+    const { assert!(GROUPS / LANES < 256) };
     let mut histogram = [0; REGISTER_VALUES];
     vectorised(
         #[inline(always)]
         || {
-            for block in registers.as_chunks::<BLOCK>().0 {
-                let mut left = BLOCK as u32;
+            for plane in &registers.planes {
+                let mut left = GROUPS as u32;
                 for (value, total) in (0u8..).zip(&mut histogram) {
                     let mut counts = [0u8; LANES];
-                    for row in block.as_chunks::<LANES>().0 {
+                    for row in plane.as_chunks::<LANES>().0 {
                         for (count, register) in counts.iter_mut().zip(row) {
                             *count += u8::from(*register == value);
                         }

@@ -27,7 +27,7 @@ mod sparse;
 pub(crate) use sparse::decode;
 
 use super::murmur::murmur_hash_64a;
-use dense::DENSE_BYTES;
+use dense::{DENSE_BYTES, Unpacked};
 
 /// Number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
@@ -170,7 +170,7 @@ pub(crate) fn convert_to_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
     match validate(value)? {
         Encoding::Dense => Ok(false),
         Encoding::Sparse => {
-            let mut registers = [0; REGISTERS];
+            let mut registers = Unpacked::ZERO;
             sparse::merge(value, &mut registers)?;
             make_dense(value, &registers);
             Ok(true)
@@ -179,7 +179,7 @@ pub(crate) fn convert_to_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
 }
 
 /// Overwrites the value's registers, in the dense encoding.
-fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
+fn make_dense(value: &mut Vec<u8>, registers: &Unpacked) {
     value.resize(DENSE_BYTES, 0);
     value[ENCODING_OFFSET] = DENSE;
     dense::pack(registers, &mut value[HEADER_BYTES..]);
@@ -188,14 +188,14 @@ fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
 /// The union of several sketches: the maximum of each register.
 #[derive(Clone, Debug)]
 pub(crate) struct Union {
-    registers: Box<Registers>,
+    registers: Box<Unpacked>,
     /// Whether any input was dense.
     dense: bool,
 }
 
 impl Default for Union {
     fn default() -> Self {
-        Self { registers: Box::new([0; REGISTERS]), dense: false }
+        Self { registers: Box::new(Unpacked::ZERO), dense: false }
     }
 }
 
@@ -213,8 +213,8 @@ impl Union {
     }
 
     /// Returns the registers, which PFDEBUG GETREG reports for a union of one value.
-    pub(crate) fn registers(&self) -> &Registers {
-        &self.registers
+    pub(crate) fn registers(&self) -> Registers {
+        self.registers.in_order()
     }
 
     /// Estimates the union's cardinality, for PFCOUNT with several keys.
@@ -225,18 +225,18 @@ impl Union {
     /// Writes the union to `destination`, for PFMERGE. The destination must be one of the inputs, or new from
     /// [`create`]. It becomes dense if any input was dense, and its cached estimate is marked as stale.
     pub(crate) fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
-        let mut encoding = validate(destination)?;
-        let mut trail = sparse::SearchHint::default();
-        for (index, &pattern) in self.registers.iter().enumerate() {
-            if self.dense || encoding == Encoding::Dense {
-                break;
-            }
-            if pattern > 0 {
+        let mut is_dense = validate(destination)? == Encoding::Dense || self.dense;
+        if !is_dense {
+            let mut trail = sparse::SearchHint::default();
+            for (index, &pattern) in self.registers().iter().enumerate().filter(|(_, pattern)| **pattern > 0) {
                 sparse::raise(destination, RegisterUpdate { index, pattern }, sparse_max_bytes, &mut trail)?;
-                encoding = validate(destination)?;
+                is_dense = validate(destination)? == Encoding::Dense;
+                if is_dense {
+                    break;
+                }
             }
         }
-        if self.dense || encoding == Encoding::Dense {
+        if is_dense {
             make_dense(destination, &self.registers);
         }
         invalidate_cache(destination);

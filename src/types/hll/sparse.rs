@@ -12,8 +12,9 @@
 
 use std::fmt::Write;
 
+use super::dense::Unpacked;
 use super::estimate::Histogram;
-use super::{Encoding, Error, HEADER_BYTES, REGISTER_VALUES, REGISTERS, RegisterUpdate, Registers, validate};
+use super::{Encoding, Error, HEADER_BYTES, REGISTER_VALUES, REGISTERS, RegisterUpdate, validate};
 
 const LONG_ZERO: u8 = 0x40;
 const VALUE: u8 = 0x80;
@@ -134,10 +135,10 @@ pub(super) fn histogram(value: &[u8]) -> Result<Histogram, Error> {
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
-pub(super) fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
+pub(super) fn merge(value: &[u8], into: &mut Unpacked) -> Result<(), Error> {
     for_each_opcode(value, |opcode, first| {
         if let Opcode::Value { value, run } = opcode {
-            into[first..first + run].iter_mut().for_each(|register| *register = value.max(*register));
+            (first..first + run).for_each(|index| into.raise(index, value));
         }
     })
 }

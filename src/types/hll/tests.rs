@@ -15,7 +15,7 @@ fn sketch_with_elements(elements: impl IntoIterator<Item = u64>, sparse_max_byte
 fn registers(value: &[u8]) -> Registers {
     let mut union = Union::default();
     union.add(value).expect("valid");
-    *union.registers()
+    union.registers()
 }
 
 /// Compares length, MurmurHash and estimate with redis-server 7.0.15, after PFADD of the numbers below each limit.
