@@ -149,8 +149,11 @@ impl List {
             self.back.drop_front(beyond_middle);
             return std::mem::take(&mut self.middle);
         }
-        self.split_node_at(beyond_end);
-        let kept = self.middle.split_off(beyond_end);
+        let in_whole_nodes = beyond_end - self.shorten_node_at(beyond_end, Side::Front);
+        if in_whole_nodes == 0 {
+            return Tree::default();
+        }
+        let kept = self.middle.split_off(in_whole_nodes);
         std::mem::replace(&mut self.middle, kept)
     }
 
@@ -165,26 +168,28 @@ impl List {
             self.front.drop_back(beyond_middle);
             return std::mem::take(&mut self.middle);
         }
-        self.split_node_at(in_middle - beyond_end);
-        self.middle.split_off(in_middle - beyond_end)
+        let kept = in_middle - beyond_end;
+        let in_whole_nodes = beyond_end - self.shorten_node_at(kept, Side::Back);
+        if in_whole_nodes == 0 { Tree::default() } else { self.middle.split_off(kept) }
     }
 
-    /// Splits a node if necessary, so that the element at index `element` of the middle tree is the first in its node.
-    fn split_node_at(&mut self, element: u64) {
-        match self.middle.find(CountBy::Element, element) {
-            Some((_, offset)) if offset > 0 => {}
-            Some(_) | None => return,
+    /// If a cut before index `element` of the middle tree divides a node, removes that node's part on `side` of the
+    /// cut. Returns the number of removed elements. The node will end the list, so it is left uncompressed.
+    fn shorten_node_at(&mut self, element: u64, side: Side) -> u64 {
+        if self.middle.find(CountBy::Element, element).is_none_or(|(_, offset)| offset == 0) {
+            return 0;
         }
         with_scratch(|Scratch { raw, lz4, .. }| {
             self.middle.edit(CountBy::Element, element, |nodes, at, offset| {
-                let node = nodes[at].clone();
+                let node = &mut nodes[at];
                 let run = node.run(raw);
                 let (before, after) = run.split_at(run::offset_of(run, offset as usize));
-                let tally = Tally::of_run(before);
-                nodes[at] = Node::new(before, tally, node.packing(), lz4);
-                nodes.insert(at + 1, Node::new(after, node.tally() - tally, node.packing(), lz4));
-            });
-        });
+                let (cut, kept) = if side == Side::Front { (before, after) } else { (after, before) };
+                let removed = Tally::of_run(cut);
+                *node = Node::new(kept, node.tally() - removed, Packing::Plain, lz4);
+                removed.count.into()
+            })
+        })
     }
 
     /// Edits the node or end buffer that contains element `index`. `change` receives its packed elements, their

@@ -310,6 +310,27 @@ fn queues_keep_their_memory_bounded() {
 }
 
 #[test]
+fn a_capped_list_keeps_its_newest_elements_and_stays_small() {
+    const CAP: u64 = 40;
+    for side in [Side::Front, Side::Back] {
+        let mut list = List::new(CompressDepth::Nodes(1));
+        let mut model = Model::new();
+        for number in 0..1000 {
+            let text = format!("aaaaaaaaaaaa:{number}").into_bytes();
+            list.push(side, &text);
+            model.insert(if side == Side::Front { 0 } else { model.len() }, text);
+            if list.len() > CAP {
+                let first = u64::from(side == Side::Back);
+                drop(list.trim(first..first + CAP));
+                model_pop(&mut model, if side == Side::Front { Side::Back } else { Side::Front });
+            }
+            check(&list, &model);
+            assert!(list.heap_bytes() < 5000, "{} bytes", list.heap_bytes());
+        }
+    }
+}
+
+#[test]
 fn shared_nodes_are_freed_by_the_last_owner() {
     let mut list = List::new(CompressDepth::Nodes(2));
     (0..5000).for_each(|number: u32| list.push(Side::Back, number.to_string().as_bytes()));
