@@ -15,8 +15,12 @@ export REDISCLI_AUTH=PASSWORD-OF-THE-NODES
 set --
 for port in 7001 7002 7003 7004 7005 7006; do
     mkdir -p "$dir/$port"
-    "$binary" "$files/node.conf" --port $port --dir "$dir/$port" --daemonize yes --logfile "$dir/$port.log" --pidfile "$dir/$port.pid"
     set -- "$@" 127.0.0.1:$port
+    if [ -e "$dir/$port.pid" ] && kill -0 "$(cat "$dir/$port.pid")" 2>/dev/null &&
+        "$binary" --healthcheck alive -p $port >/dev/null 2>&1; then
+        continue
+    fi
+    "$binary" "$files/node.conf" --port $port --dir "$dir/$port" --daemonize yes --logfile "$dir/$port.log" --pidfile "$dir/$port.pid"
 done
 "$binary" create-cluster --replicas 1 "$@"
 
