@@ -495,7 +495,9 @@ impl ControlExecutor {
             return answer.send(io, Ok(()));
         }
         if files.is_some() {
-            info!("DB loaded from append only file: {took:.3} seconds, keys loaded: {keys} before its commands ran");
+            info!(
+                "DB loaded from append only file: {took:.3} seconds, keys loaded: {keys} from its base, plus those that its commands wrote"
+            );
         } else {
             info!("DB loaded from disk: {took:.3} seconds, keys loaded: {keys}");
         }
