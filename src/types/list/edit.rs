@@ -174,11 +174,13 @@ impl List {
     }
 
     /// If a cut before index `element` of the middle tree divides a node, removes that node's part on `side` of the
-    /// cut. Returns the number of removed elements. The node will end the list, so it is left uncompressed.
+    /// cut. Returns the number of removed elements.
     fn shorten_node_at(&mut self, element: u64, side: Side) -> u64 {
         if self.middle.find(CountBy::Element, element).is_none_or(|(_, offset)| offset == 0) {
             return 0;
         }
+        // The node will end the tree. Pushes compress it when it passes the depth, unless it is already beyond that.
+        let is_beyond_depth = self.compress_depth == super::CompressDepth::Nodes(1);
         with_scratch(|Scratch { raw, lz4, .. }| {
             self.middle.edit(CountBy::Element, element, |nodes, at, offset| {
                 let node = &mut nodes[at];
@@ -186,7 +188,8 @@ impl List {
                 let (before, after) = run.split_at(run::offset_of(run, offset as usize));
                 let (cut, kept) = if side == Side::Front { (before, after) } else { (after, before) };
                 let removed = Tally::of_run(cut);
-                *node = Node::new(kept, node.tally() - removed, Packing::Plain, lz4);
+                let packing = if is_beyond_depth { node.packing() } else { Packing::Plain };
+                *node = Node::new(kept, node.tally() - removed, packing, lz4);
                 removed.count.into()
             })
         })

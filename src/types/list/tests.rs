@@ -372,6 +372,23 @@ fn compression_skips_the_ends_and_incompressible_nodes() {
 }
 
 #[test]
+fn a_trimmed_node_is_compressed_when_the_list_grows_past_it() {
+    for depth in [1, 2] {
+        let mut list = List::new(CompressDepth::Nodes(depth));
+        (0..1000).for_each(|_| list.push(Side::Back, b"aaaaaa"));
+        let mut kept = 0;
+        let _ = list.middle.walk(Side::Front, 500, |node, first| {
+            kept = first + u64::from(node.tally().count) - 1;
+            ControlFlow::Break(())
+        });
+        drop(list.trim(0..kept));
+        (0..500).for_each(|_| list.push(Side::Back, b"aaaaaa"));
+        let (node, _) = list.middle.find(CountBy::Element, kept - 1).expect("a node");
+        assert_eq!(node.packing(), Packing::Compressed, "depth {depth}");
+    }
+}
+
+#[test]
 fn an_element_read_from_one_list_can_be_pushed_to_another() {
     let mut lists = [List::new(CompressDepth::Nodes(1)), List::new(CompressDepth::Nodes(1))];
     (0..300).for_each(|number: u32| lists[0].push(Side::Back, format!("element:{number:08}").as_bytes()));
