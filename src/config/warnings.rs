@@ -52,9 +52,7 @@ impl Config {
         let wanted = self.shards_active as usize;
         let most = *self.active_shards(started).end();
         if wanted > most {
-            tracing::warn!(
-                "'shards-active {wanted}' is capped at the number of shards, {most}. To use more, raise 'shards'."
-            );
+            tracing::warn!("'shards-active {wanted}' is capped at the number of shards, {most}.");
         }
     }
 }

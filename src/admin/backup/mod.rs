@@ -59,7 +59,10 @@ fn start(matches: &ArgMatches) -> io::Result<(PathBuf, Deployment)> {
     // Only a warning, because the name of a node that is starting may resolve later. The argument is not shown,
     // because a misplaced URL may contain a password.
     if matches.get_one::<String>("node").is_some_and(|node| !resolves(node)) {
-        writeln!(io::stderr(), "Warning: the second argument is not a known host. The order is FOLDER HOST[:PORT].")?;
+        writeln!(
+            io::stderr(),
+            "Warning: the second argument is not a known address. The order is FOLDER HOST[:PORT]."
+        )?;
     }
     let seed = Options::of_node(matches)?;
     Ok((matches.get_one("folder").cloned().unwrap_or_default(), Deployment::new(seed, begin_resumable(matches))))
