@@ -236,7 +236,7 @@ impl ControlExecutor {
         self.primary.machine.review_reservations(data_bytes, Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);
         self.primary.tune_online_links(io);
-        if let Some(tick) = self.replica.on_timer(io, &self.primary) {
+        if let Some(tick) = self.replica.on_timer(io) {
             self.drive_link(io, tick);
         }
         self.on_files_timer(io);
@@ -377,6 +377,7 @@ impl Service for ControlExecutor {
         self.drive_migrations(io);
         self.replica.dispatcher.end_tick(io);
         self.pump_aof(io);
+        self.report_saved_offset(io);
         self.end_group_tick(io);
         self.end_group_cluster_tick(io);
         self.flush_primary(io);

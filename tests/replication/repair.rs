@@ -508,7 +508,7 @@ fn a_promoted_node_refuses_writes_until_it_can_store_its_synced_data() {
 fn the_disk_position_of_the_old_history_confirms_no_write() {
     let (old, new) = diverged(&LOGS);
     fill(&old, "lost", 100, "v");
-    // The link's timer reads that position while the keys load.
+    // The link reads that position while the keys load.
     old.set("key-load-delay", "100000");
     follow(&old, &new);
     old.pause();

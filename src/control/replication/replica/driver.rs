@@ -307,4 +307,13 @@ impl ControlExecutor {
             self.drive_link(io, Event::Acknowledge { applied });
         }
     }
+
+    /// Tells the link how far the append-only file is synced, if that has changed.
+    pub(in crate::control) fn report_saved_offset(&mut self, io: &mut ShardIo) {
+        let Some(link) = &self.replica.link else { return };
+        let saved_to = self.primary.machine.durable_offset();
+        if saved_to != link.saved_to {
+            self.drive_link(io, Event::Saved { applied: self.replica.applier.applied_offset(), saved_to });
+        }
+    }
 }

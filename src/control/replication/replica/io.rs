@@ -368,7 +368,7 @@ impl ReplicaSide {
     }
 
     /// Runs the replica's periodic work, ten times per second. Returns the tick for the link, if there is a link.
-    pub(crate) fn on_timer(&mut self, io: &mut ShardIo, primary: &PrimarySide) -> Option<Event<'static>> {
+    pub(crate) fn on_timer(&mut self, io: &mut ShardIo) -> Option<Event<'static>> {
         let now_ms = self.now_ms();
         if now_ms.saturating_sub(self.reported_ms) >= REPORT_INTERVAL_MS {
             self.reported_ms = now_ms;
@@ -390,7 +390,6 @@ impl ReplicaSide {
             link.record_activity(now_ms);
         }
         let applied = self.applier.applied_offset();
-        link.saved_to = primary.machine.durable_offset();
         Some(Event::Tick { applied })
     }
 

@@ -111,6 +111,11 @@ pub(crate) enum Event<'a> {
     Acknowledge {
         applied: u64,
     },
+    /// The offset up to which the append-only file is synced has changed.
+    Saved {
+        applied: u64,
+        saved_to: Option<u64>,
+    },
 }
 
 /// An output of the link, for its driver to carry out.
@@ -198,6 +203,9 @@ pub(crate) struct Link {
     last_ack_ms: u64,
     /// The offset up to which the local append-only file is synced, if there is one.
     pub saved_to: Option<u64>,
+    /// The offset of the last requested acknowledgement. WAITAOF may be waiting for it, so each sync of the file is
+    /// acknowledged until one reaches it.
+    requested_to: u64,
     /// Whether the primary has reported a replication position. If it has not, as with a primary without PSYNC, it is
     /// sent no acknowledgements.
     knows_positions: bool,
@@ -232,6 +240,7 @@ impl Link {
             state: State::Waiting { retry_ms: now_ms },
             last_io_ms: now_ms,
             saved_to: None,
+            requested_to: 0,
             last_ack_ms: now_ms,
             knows_positions: true,
             is_framed: false,
@@ -323,7 +332,17 @@ impl Link {
                 self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
             }
             Event::Refused(reason) => self.refuse(reason, now_ms, actions),
-            Event::Acknowledge { applied } if self.is_streaming() => self.acknowledge(applied, now_ms, actions),
+            Event::Acknowledge { applied } if self.is_streaming() => {
+                self.requested_to = applied;
+                self.acknowledge(applied, now_ms, actions);
+            }
+            Event::Saved { applied, saved_to } => {
+                let is_awaited = self.saved_to.unwrap_or(0) < self.requested_to;
+                self.saved_to = saved_to;
+                if is_awaited && self.is_streaming() {
+                    self.acknowledge(applied, now_ms, actions);
+                }
+            }
             // Stale events from a connection that has been closed.
             Event::Connected | Event::ConnectFailed(_) | Event::Acknowledge { .. } => {}
         }
@@ -365,6 +384,7 @@ impl Link {
 
     fn begin_stream(&mut self, now_ms: u64) {
         self.repair.on_in_sync();
+        self.requested_to = 0;
         self.wants_snapshot = false;
         (self.stream_since_ms, self.snapshot_backoff, self.missed_to) = (now_ms, 1, None);
         self.enter(State::Stream, now_ms);

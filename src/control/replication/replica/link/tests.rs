@@ -225,6 +225,21 @@ fn a_partial_resync_may_change_the_id() {
 }
 
 #[test]
+fn syncs_of_the_file_are_acknowledged_until_they_reach_the_requested_offset() {
+    let mut peer = Peer::new(settings(), Some(position(99)));
+    peer.run_handshake();
+    peer.receive("+CONTINUE\r\n");
+    peer.handle(Event::Saved { applied: 110, saved_to: Some(100) });
+    assert_eq!(peer.take_sent(), [""; 0]);
+    peer.handle(Event::Acknowledge { applied: 120 });
+    for offset in [110, 120, 130] {
+        peer.handle(Event::Saved { applied: 130, saved_to: Some(offset) });
+    }
+    let expected = ["REPLCONF ACK 120 FACK 100", "REPLCONF ACK 130 FACK 110", "REPLCONF ACK 130 FACK 120"];
+    assert_eq!(peer.take_sent(), expected);
+}
+
+#[test]
 fn a_primary_that_is_not_ready_is_asked_again() {
     for answer in ["-NOMASTERLINK Can't SYNC while not connected with my master\r\n", "-LOADING later\r\n"] {
         let mut peer = Peer::new(settings(), None);
