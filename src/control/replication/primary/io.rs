@@ -397,8 +397,13 @@ impl ControlExecutor {
     /// Sends the output that has accumulated for replicas during this tick.
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
-        self.primary.machine.flush(now_ms);
         let (machine, shared) = (&mut self.primary.machine, &self.env.shared);
+        let offset = machine.stream().offset();
+        machine.flush(now_ms);
+        // A new GETACK is sent only after the append-only file has it, and this tick has already served the file.
+        if machine.stream().offset() > offset && self.env.config.appendonly {
+            io.tick_again();
+        }
         let borrowed_bytes = machine.stream().bytes().map_or(0, Backlog::borrowed_bytes);
         if machine.stream().bytes().is_some_and(Backlog::is_copying) || machine.is_compression_behind() {
             io.tick_again();
