@@ -98,7 +98,7 @@ check_properties() {
 
 check_sizes() {
     step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 \
-        cargo test --test suites -- commands:: replication:: server:: --skip differential:: --skip upgrade::
+        cargo test --test suites -- commands:: replication:: server:: --skip differential:: --skip upgrade:: --skip slot_commands::
     step verify env BASALT_FULL_SIZE=1 cargo test --test suites no_false_alarm
 }
 
@@ -168,7 +168,7 @@ suite_steps() {
         [[ $suite != common ]] || continue
         # One test at a time, because some depend on timing or use up descriptors.
         step "$1: $suite" env "${@:2}" BASALT_SWARM_SECONDS=120 RUST_TEST_THREADS=1 \
-            cargo test --test suites -- "$suite::" --skip "::$suite::"
+            cargo test --test suites -- "$suite::" --skip "::$suite::" --skip "_$suite::"
     done
 }
 
