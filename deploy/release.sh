@@ -82,7 +82,7 @@ deliver() {
 
 build_archive() {
     install -D "$work/release/basalt" "$work/$name/basalt"
-    copy_tracked "$work/$name" LICENSE README.md deploy
+    copy_tracked "$work/$name" LICENSE deploy '*.md' bench/figures.svg
     deploy/notices.sh "$work/$name"
     tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner --mode=u+w,go=rX \
         --mtime="@$(git log -1 --format=%ct)" "$name" | gzip --no-name >"$work/$name.tar.gz"
