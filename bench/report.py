@@ -19,7 +19,7 @@ Programs are taken from these variables, or else from the path:
     REJSON_MODULE, REDISBLOOM_MODULE     the modules' files, for module-*
 
 failover and absence also need nft, tier-data and tier-reads fio, always cc, connections openssl, and quorum
-/dev/net/tun. Each section but container runs in its own network namespace, which needs ip, and root or user namespaces.
+/dev/net/tun. Each section runs in its own network namespace, which needs ip, and root or user namespaces.
 """
 
 import argparse
@@ -133,6 +133,11 @@ class Run:
     def tier_size(self, size: Size) -> Size:
         megabytes = self.amount("MB", size.megabytes, min(size.megabytes, 300))
         return Size(megabytes, self.amount("MiB of maxmemory", size.maxmemory_mib, 64), size.headroom_mib)
+
+    def look_aside_size(self) -> Size:
+        """The look-aside load derives its data from the file's size, so the caption names that."""
+        self.settings += f"a file of {SMALL_SIZE.tier_mib} MiB", f"{SMALL_SIZE.maxmemory_mib} MiB of maxmemory"
+        return SMALL_SIZE
 
     def whole_seconds(self, default: int) -> int:
         seconds: int = math.ceil(self.arguments.seconds or (1 if self.arguments.quick else default))
@@ -396,8 +401,8 @@ def compression(run: Run) -> list[Row]:
 
 
 def container(run: Run) -> list[Row]:
-    """a container with a memory limit; needs Docker"""
-    rows = run.cache(f"container --seconds {run.amount('s', 45, 5)}")
+    """a control group with a memory limit, as in a container; needs root"""
+    rows = run.cache(f"container --cgroup --seconds {run.amount('s', 45, 5)}")
     return columns(rows, "snapshots", "full syncs", "killed", "VmHWM, MiB")
 
 
@@ -420,12 +425,12 @@ def tier_costs(run: Run) -> list[Row]:
 def tier_full(run: Run) -> list[Row]:
     """a look-aside load of mixed sizes on a full tier"""
     run.programs.append(require_memcached())
-    return collect(full(run.build, run.tier_size(SMALL_SIZE), EXTSTORE_THREADS))
+    return collect(full(run.build, run.look_aside_size(), EXTSTORE_THREADS))
 
 
 def tier_disturbed(run: Run) -> list[Row]:
     """that load with a replica, saves, slow readers and a frozen disk"""
-    return collect(disturbed(run.build, run.tier_size(SMALL_SIZE)))
+    return collect(disturbed(run.build, run.look_aside_size()))
 
 
 def tier_edits(run: Run) -> list[Row]:
@@ -466,9 +471,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
 def renew(name: str, builds: list[Program], arguments: argparse.Namespace, pages: Pages | None) -> None:
     """Runs in a process of its own, so that a section's namespace, packet filter and CPU affinity end with it."""
     try:
-        # The container listens in the engine's namespace.
-        if name != "container":
-            isolate_network()
+        isolate_network()
         with ExitStack() as stack:
             run = Run(builds, arguments, stack)
             rows = SECTIONS[name](run)
