@@ -41,7 +41,7 @@ pub(crate) struct Patience {
     /// The longest wait: within each period if there is one, and otherwise at a stretch.
     pub wait_ms: u64,
     pub period_ms: u64,
-    /// Writers do not wait for a reader that has taken nothing for this long.
+    /// Writers do not wait for a reader that has read no data for this long.
     pub stall_ms: u64,
 }
 

@@ -150,7 +150,7 @@ impl Drop for Room {
 /// Returns the most data that the node may hold until eviction catches up.
 ///
 /// Twice `maxmemory` lets a full cache take any value that fits in it. In a container, half of the memory above
-/// `maxmemory` stays free. An earlier excess that eviction will end does not count, as far as the memory reaches.
+/// `maxmemory` stays free. A node that is already evicting an excess may add up to `maxmemory`, if memory allows.
 pub(crate) fn ceiling(limit: MemoryLimit) -> usize {
     let MemoryLimit { maxmemory, can_shrink, base_bytes, .. } = limit;
     let above = cgroup::memory_limit().map_or(0, |limit| (limit as usize).saturating_sub(maxmemory));

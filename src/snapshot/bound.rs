@@ -23,7 +23,7 @@ pub(crate) enum Audience {
 impl Audience {
     pub(crate) const ALL: [Audience; 3] = [Audience::Ordinary, Audience::Needed, Audience::Spare];
 
-    /// Returns whether writers keep waiting after `waited_ms` at the bound, when the readers have taken nothing for
+    /// Returns whether writers keep waiting after `waited_ms` at the bound, when the readers have read no data for
     /// `stalled_ms`. If not, the snapshot is abandoned.
     pub(crate) fn is_awaited(self, waited_ms: u64, stalled_ms: u64) -> bool {
         let patience = match self {

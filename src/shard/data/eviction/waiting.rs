@@ -88,8 +88,8 @@ impl Evictor<'_> {
         }
     }
 
-    /// Returns whether a block's next command could store `bytes` if nothing were evicted first. An earlier excess
-    /// beyond the usual ceiling leaves no room for provisional data.
+    /// Returns whether a block's next command could store `bytes` if nothing were evicted first. A node that is
+    /// already above the usual ceiling has no room for provisional data.
     pub(crate) fn is_below_ceiling(&mut self, bytes: usize) -> bool {
         let limit = self.data.encodings.memory;
         self.data.bytes_of_node(self.env) <= room::ceiling(MemoryLimit { base_bytes: 0, ..limit })
