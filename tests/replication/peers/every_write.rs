@@ -33,8 +33,15 @@ fn weight(command: &Command) -> usize {
     }
 }
 
+/// Returns whether Redis 8.8 may trim more entries than it tells its replicas to. Its own replicas then differ too.
+fn is_misreplicated_by_redis(args: &Args) -> bool {
+    let has = |token: &str| args.iter().any(|arg| arg == token.as_bytes());
+    has("MINID") && has("~") && (has("DELREF") || has("ACKED"))
+}
+
 struct Writer {
     conn: Conn,
+    kind: Kind,
     commands: Vec<Command>,
     values: Values,
     /// The commands and options that this run leaves out.
@@ -53,7 +60,7 @@ impl Writer {
         missing.retain(|feature| !unsent.contains(&feature.as_str()));
         println!("{peers:?} have {} write commands and options", missing.len());
         let values = Values::new(seed(), primary);
-        Writer { conn: primary.conn(), commands, values, unsent, missing, recent: VecDeque::new() }
+        Writer { conn: primary.conn(), kind: primary.kind, commands, values, unsent, missing, recent: VecDeque::new() }
     }
 
     /// Returns the index of the next command. It prefers those with an option that the primary has not accepted yet.
@@ -80,6 +87,9 @@ impl Writer {
         }
         let call = command.call(&mut self.values);
         if call.features.iter().any(|feature| self.unsent.contains(&feature.as_str())) {
+            return;
+        }
+        if matches!(self.kind, Kind::Redis8) && is_misreplicated_by_redis(&call.args) {
             return;
         }
         let reply = match self.values.rng.below(10) {
