@@ -46,8 +46,9 @@ def leave_and_return(nodes: Servers, megabytes: int, deposes: bool) -> tuple[flo
         if share() < MIN_WRITER_SHARE:
             raise BenchError(f"the writer has reached only {share():.0%} of its rate")
         began = time.monotonic()
-        # A deposed primary closes the connections of its clients.
-        until("the node is a replica", lambda: info(host)["role"] == "slave")
+        if deposes:
+            # It reports a replica's role while it is cut off, but closes its clients again when it finds its successor.
+            until("the node follows its successor", lambda: info(host).get("master_link_status") == "up")
         absent.reconnect()
         seconds = time.monotonic() - began + seconds_to_catch_up(primary, absent, MAX_SECONDS)
     counted = primary.counters() - before
