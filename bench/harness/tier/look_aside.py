@@ -1,7 +1,6 @@
 """A look-aside load of mixed sizes and types. Every server gets the same lookups, and every hit is compared.
 
-Each node has `tier-collections yes`, 64 MiB of `maxmemory`, a cgroup of 160 MiB, and a file of 514 MiB. The captions
-give the file's size as the 228 MB of values that `tier-edits` stores.
+Each node has `tier-collections yes`, 64 MiB of `maxmemory`, a cgroup of 160 MiB, and a file of 514 MiB.
 
 One client looks up eight keys at a time, compares every hit, and stores a new value for every miss. Zipf's exponent
 is 0.9. Values are random bytes, log-uniform from 100 B to 1 MB, and add up to four times the file. A fifth are hashes
