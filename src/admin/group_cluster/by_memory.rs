@@ -14,7 +14,8 @@ use crate::observe::info::bytes_to_human;
 const MAX_PLANS: usize = 3;
 
 pub(super) fn rebalance(tool: &mut Tool, seed: View) -> io::Result<()> {
-    let (mut groups, mut plans) = (vec![seed], 0);
+    let mut groups = vec![seed];
+    let mut plans = 0;
     loop {
         groups = tool.await_transfers(&groups)?;
         let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;

@@ -309,7 +309,8 @@ impl Tool {
         // Weighing reads every key of a group.
         let sources = (0..groups.len()).filter(|group| moves.iter().any(|it| it.from == *group && !it.keeps_keys));
         let sources: Vec<View> = sources.map(|group| groups[group].clone()).collect();
-        let (weights, mut fits) = (self.retry(|nodes| nodes.weigh(&sources))?, true);
+        let weights = self.retry(|nodes| nodes.weigh(&sources))?;
+        let mut fits = true;
         for forecast in (0..groups.len()).map(|group| weights.forecast(groups, group, moves)) {
             fits &= forecast.is_ok() || self.ignores_memory;
             let (Ok(text) | Err(text)) = forecast;

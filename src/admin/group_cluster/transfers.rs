@@ -154,7 +154,8 @@ impl Task<'_> {
         let (source, target) = (&groups[self.planned.from], &groups[self.planned.to]);
         let epochs = [source.own.epoch, target.own.epoch];
         self.failures = if epochs == self.epochs { self.failures + 1 } else { 1 };
-        (self.epochs, self.stage) = (epochs, Stage::Due(Instant::now() + RETRY_DELAY * self.failures));
+        self.epochs = epochs;
+        self.stage = Stage::Due(Instant::now() + RETRY_DELAY * self.failures);
         let what = format!("The transfer from '{}' to '{}' has failed", source.name, target.name);
         if reason.contains(CANCELLED) {
             return Err(refusal(format!("{what}: {reason}")));

@@ -94,7 +94,8 @@ impl Snapshot {
         if let Some(digester) = &mut self.digester {
             digester.add_key(db, entry.key(), value, entry.expire_at_ms());
         } else {
-            let (chunk, slot) = (self.take_open_chunk(db), slots::cluster_slot_of(entry.key()));
+            let chunk = self.take_open_chunk(db);
+            let slot = slots::cluster_slot_of(entry.key());
             let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
             self.store_open_chunk(chunk);
         }

@@ -131,7 +131,8 @@ impl Keyspace {
         for (wanted @ &Move { db, hash, is_promotion }, (stub, value)) in moves.iter().zip(values.iter()) {
             self.tiering.mover.pending_moves -= usize::from(!is_promotion);
             let Some(place) = self.find_owner(wanted, stub) else { continue };
-            let (entry, tiering) = (self.tables[db].entry_mut(place), &mut self.tiering);
+            let entry = self.tables[db].entry_mut(place);
+            let tiering = &mut self.tiering;
             match value {
                 // A pass finds the part that is damaged.
                 Err(_) if is_promotion => _ = stub.report_damage(),

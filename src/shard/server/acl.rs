@@ -105,7 +105,9 @@ async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
         let mut removed = change.removed.clone();
         core.with(|shard, _| removed.retain(|name| shard.access.users.get(name.as_bytes()).is_some()));
         let receipt = group_users::publish(&core, &change).await?;
-        absent::warning(&change.set).iter().for_each(|warning| warn!("{warning}"));
+        if let Some(warning) = absent::warning(&change.set) {
+            warn!("{warning}");
+        }
         apply(&core, change, Some(asking)).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
         let for_sentinel = core.with(|shard, _| {
