@@ -107,6 +107,24 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     assert_refused(&group[old], "INCR watched", "READONLY");
 }
 
+#[test]
+fn a_forwarded_client_neither_reads_nor_saves_the_old_primarys_data() {
+    let group = start(&[]);
+    let lines = ["DEBUG DIGEST-VALUE count", "SAVE", "BGSAVE", "BGREWRITEAOF"];
+    let pools = lines.map(|line| (line, session(&group, "PING"), session(&group, "PING")));
+    let (old, _) = hand_over(&group);
+    for (count, (line, mut writer, mut other)) in (1..).zip(pools) {
+        writer.send_raw(format!("INCR count\r\n{line}\r\n").as_bytes()).unwrap();
+        assert_eq!(writer.read().unwrap().int(), count);
+        other.send_raw(format!("{line}\r\n").as_bytes()).unwrap();
+        for mut conn in [writer, other] {
+            assert_eq!(conn.read_to_end().unwrap(), b"", "{line}");
+        }
+    }
+    // A new connection may be meant for the old primary itself.
+    group[old].conn().ok("DEBUG DIGEST");
+}
+
 /// On `+switch-master`, go-redis closes its connections and repeats their unanswered commands on the new primary.
 #[test]
 fn a_held_command_is_dropped_when_its_client_leaves() {
