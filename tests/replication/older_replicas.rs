@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use crate::common::conn::encode;
 use crate::common::server::free_port;
-use crate::common::{Conn, Kind, Node, wait_until};
+use crate::common::{Conn, Kind, Node, Reply, wait_until};
 use crate::differential::generator::words;
 use crate::replication::support::fake::{SnapshotFraming, await_psync, full_resync};
 use crate::replication::support::{in_parallel, wait_link_up};
@@ -164,19 +164,47 @@ fn replicas_with_one_address_do_not_answer_for_each_other() {
     wait_until("the doubt is logged", || pair.primary.log().contains("may lack JSON.SET"));
 }
 
-#[test]
-fn a_basalt_replica_does_not_acknowledge_a_command_that_has_failed() {
+/// Acts as the primary of a node, and returns the link after an empty sync at offset 0.
+fn link_to(replica: &Node) -> Conn {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let replica = Node::start(Kind::Basalt(2), &[]);
     replica.replicate(listener.local_addr().expect("a bound listener").port());
     let mut link = Conn::over(listener.accept().expect("the replica connects").0).expect("a socket");
     await_psync(&mut link).expect("a handshake");
     link.send_raw(&full_resync(0, SnapshotFraming::Length, b"REDIS0003\xff", b"")).expect("an open link");
-    wait_link_up(&replica);
+    wait_link_up(replica);
+    link
+}
+
+#[test]
+fn a_basalt_replica_does_not_acknowledge_a_command_that_has_failed() {
+    let replica = Node::start(Kind::Basalt(2), &[]);
+    let mut link = link_to(&replica);
     let stream = ["SET k v NEWER-OPTION", "REPLCONF GETACK *"].map(|line| encode(&words(line)));
     link.send_raw(&stream.concat()).expect("an open link");
     let said = String::from_utf8(link.read_to_end().expect("the replica closes the link")).expect("text");
     assert_eq!(said.matches("ACK").count(), said.matches("ACK\r\n$1\r\n0\r\n").count(), "{said}");
+}
+
+#[test]
+fn a_basalt_replica_does_not_report_a_command_as_synced_while_it_may_fail() {
+    let replica = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("appendfsync", "always")]);
+    let mut link = link_to(&replica);
+    let synced_offset = |ack: Reply| ack.items().get(4).map(Reply::text);
+    let valid = encode(&words("SET k v"));
+    let expected = Some(valid.len().to_string());
+    link.send_raw(&valid).expect("an open link");
+    wait_until("the write is synced", || synced_offset(link.read().expect("an acknowledgement")) == expected);
+
+    // The next command reaches the file while the shard sleeps, and acknowledgements continue each second.
+    let mut sleeper = replica.conn();
+    sleeper.send(&["DEBUG", "SLEEP", "3"]).expect("sent");
+    link.read().expect("an acknowledgement");
+    link.send(&["SET", "k", "v", "NEWER-OPTION"]).expect("an open link");
+    wait_until("the replica closes the link", || {
+        let Ok(ack) = link.read() else { return true };
+        assert_eq!(synced_offset(ack), expected);
+        false
+    });
 }
 
 mod peers {

@@ -311,9 +311,7 @@ impl ControlExecutor {
     /// Tells the link how far the append-only file is synced, if that has changed.
     pub(in crate::control) fn report_saved_offset(&mut self, io: &mut ShardIo) {
         let Some(link) = &self.replica.link else { return };
-        // Commands reach the file before they run, and WAITAOF must not count one that then fails.
-        let certain = |offset: u64| offset.min(self.replica.applier.uncertain_from().unwrap_or(u64::MAX));
-        let saved_to = self.primary.machine.durable_offset().map(certain);
+        let saved_to = self.primary.machine.durable_offset();
         if saved_to != link.saved_to {
             self.drive_link(io, Event::Saved { applied: self.replica.applier.applied_offset(), saved_to });
         }

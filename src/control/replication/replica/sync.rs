@@ -608,7 +608,9 @@ impl ControlExecutor {
         self.replica.reset_stream_to(&self.env.config, offset, database);
         (self.replica.sync, self.replica.has_loaded_data) = (None, true);
         self.files.resume_after_sync(io, &self.env, &mut self.primary, patch, database);
-        self.replica.link.iter_mut().for_each(|link| link.saved_to = None);
+        if let Some(link) = &mut self.replica.link {
+            link.saved_to = None;
+        }
         self.replica.obstacle = None;
         self.replica.take_early_stream();
         self.replica.note_in_sync();

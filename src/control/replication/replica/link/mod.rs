@@ -440,8 +440,10 @@ impl Link {
     fn acknowledge(&mut self, applied: u64, now_ms: u64, actions: &mut Vec<Action>) {
         self.last_ack_ms = now_ms;
         if self.knows_positions {
+            // Commands reach the file before they run, and WAITAOF must not count one that then fails.
+            let saved = self.saved_to.map(|offset| offset.min(applied).to_string());
             let applied = applied.to_string();
-            match self.saved_to.map(|offset| offset.to_string()) {
+            match saved {
                 Some(saved) => {
                     actions.push(send(&[b"REPLCONF", b"ACK", applied.as_bytes(), b"FACK", saved.as_bytes()]));
                 }
