@@ -172,6 +172,8 @@ pub(crate) struct Identity {
     pub purpose: Purpose,
     /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
     pub is_resident: bool,
+    /// Whether a command that may write has been forwarded for it.
+    pub has_forwarded_write: bool,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
     pub is_member: bool,
     /// Whether it has said that its next AUTH gives such a login.
@@ -415,6 +417,7 @@ impl Client {
             unix_path: unix_path.map(Box::from),
             is_forwarded: false,
             is_resident: false,
+            has_forwarded_write: false,
             delegated_by: None,
             purpose: Purpose::ThisNode,
             is_member: false,

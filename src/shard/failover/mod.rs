@@ -279,16 +279,20 @@ impl Shard {
         }
         let forwards = self.env.now.steady_ms < self.failover.window_of(&self.env, client).deadline_ms()
             && !self.failover.view.gateways.is_empty();
-        let is_forwarded = forwards && client.identity.purpose == Purpose::Primary && !self.env.leads_group();
-        let place = if is_forwarded { places::for_client(&self.env, client, request.id) } else { None };
+        let needs_other_member = client.identity.purpose == Purpose::Primary && !self.env.leads_group();
+        let is_forwarded = forwards && needs_other_member;
+        let place = if needs_other_member { places::for_client(&self.env, client, request.id) } else { None };
         if place == Some(Place::Nowhere) {
             return Some(self.failover.dismiss(client));
         }
         let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
-        let checks_watch = request.id == self.dispatch.exec_id && !client.block.watched.is_empty();
+        // A block without data commands may still check a WATCH, or hold a command that must not run here.
+        let ends_block =
+            request.id == self.dispatch.exec_id && (needs_other_member || !client.block.watched.is_empty());
         // A resigning primary would describe itself as a replica.
         let asks_role = || matches!(request.command.name, "role" | "info") && may_reside(&self.env, client);
-        if place.is_none() && !uses_data && !checks_watch && !places::needs_primary(request.command) && !asks_role() {
+        let is_for_primary = forwards && place.is_some() || places::needs_primary(request.command);
+        if !is_for_primary && !uses_data && !ends_block && !asks_role() {
             return None;
         }
         if self.env.serves_as_primary() {

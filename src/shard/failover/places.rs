@@ -64,8 +64,10 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
     match env.commands.full_name(id) {
         _ if client.identity.purpose != Purpose::Primary => None,
         "config|set" | "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load" => Some(Place::Nowhere),
-        // These use this node's data, which may still lack the client's forwarded writes.
-        "debug" | "save" | "bgsave" | "bgrewriteaof" => Some(Place::Nowhere),
+        // These read this node's data, which may still lack forwarded writes. An operator who has only handed over means
+        // this node's files, and would be harmed by a close between SAVE and SHUTDOWN NOSAVE.
+        "debug" => Some(Place::Nowhere),
+        "save" | "bgsave" | "bgrewriteaof" | "sync" if client.identity.has_forwarded_write => Some(Place::Nowhere),
         _ if !may_reside(env, client) => None,
         _ if command.flags.has(Flags::ADMIN) => Some(Place::Nowhere),
         // These can end a residency, and a close just after their success would be harder to handle.

@@ -129,6 +129,7 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         upstream.cursors.remove(index);
     }
     if !only_reads(command) {
+        client.identity.has_forwarded_write = true;
         client.identity.purpose = Purpose::Primary;
     }
     let may_block = command.flags.has(Flags::BLOCKING)

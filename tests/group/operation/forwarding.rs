@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
+
+use basalt::shard::limits::FORWARDING_GRACE_MS;
 
 use super::{assert_refused, make_primary, on_primary, start};
 use crate::common::conn::encode;
@@ -23,6 +26,12 @@ fn hand_over(group: &Group) -> (usize, usize) {
     let new = (old + 1) % 3;
     make_primary(group, new);
     (old, new)
+}
+
+/// Asserts that the connection ends without a reply to the command.
+fn assert_closes(mut conn: Conn, line: &str) {
+    conn.send_raw(format!("{line}\r\n").as_bytes()).unwrap();
+    assert_eq!(conn.read_to_end().unwrap(), b"", "{line}");
 }
 
 fn texts(reply: Reply) -> Vec<String> {
@@ -97,10 +106,8 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
     assert_eq!(late.read_to_end().unwrap(), b":2\r\n");
 
     assert_eq!(reader.ok("GET watched").text(), "2");
-    for (mut conn, line) in [(queued, "SCAN 17\r\n"), (watcher, "CONFIG SET maxmemory 1gb\r\n")] {
-        conn.send_raw(line.as_bytes()).unwrap();
-        assert!(conn.closed(), "{line}");
-    }
+    assert_closes(queued, "SCAN 17");
+    assert_closes(watcher, "CONFIG SET maxmemory 1gb");
 
     assert!(plain.closed() && idle.closed());
     assert_eq!(reader.ok("GET watched").text(), "2");
@@ -110,19 +117,43 @@ fn a_session_continues_on_the_successor_and_is_closed_when_idle() {
 #[test]
 fn a_forwarded_client_neither_reads_nor_saves_the_old_primarys_data() {
     let group = start(&[]);
-    let lines = ["DEBUG DIGEST-VALUE count", "SAVE", "BGSAVE", "BGREWRITEAOF"];
-    let pools = lines.map(|line| (line, session(&group, "PING"), session(&group, "PING")));
+    let lines = ["DEBUG DIGEST-VALUE count", "SAVE", "BGSAVE", "BGREWRITEAOF", "SYNC"];
+    let writers = lines.map(|line| (line, session(&group, "PING")));
+    let [pooled, mut operator] = [(); 2].map(|()| session(&group, "INCR earlier"));
     let (old, _) = hand_over(&group);
-    for (count, (line, mut writer, mut other)) in (1..).zip(pools) {
-        writer.send_raw(format!("INCR count\r\n{line}\r\n").as_bytes()).unwrap();
-        assert_eq!(writer.read().unwrap().int(), count);
-        other.send_raw(format!("{line}\r\n").as_bytes()).unwrap();
-        for mut conn in [writer, other] {
-            assert_eq!(conn.read_to_end().unwrap(), b"", "{line}");
-        }
+    for (count, (line, mut writer)) in (1..).zip(writers) {
+        assert_eq!(writer.ok("INCR count").int(), count);
+        // This ends the link to the successor.
+        writer.ok("HELLO 2");
+        assert_closes(writer, line);
     }
-    // A new connection may be meant for the old primary itself.
+    assert_closes(pooled, "DEBUG DIGEST-VALUE count");
+    operator.ok("DBSIZE");
+    operator.ok("SAVE");
     group[old].conn().ok("DEBUG DIGEST");
+}
+
+#[test]
+fn a_block_without_data_commands_does_not_run_on_the_old_primary() {
+    let group = start(&[]);
+    let lines = ["CONFIG SET maxmemory-samples 9", "DEBUG DIGEST", "BGSAVE"];
+    let queued = lines.map(|line| session(&group, &format!("MULTI; {line}")));
+    let mut portable = session(&group, "MULTI; ECHO a");
+    let late = [(); 100].map(|()| session(&group, "MULTI; CONFIG SET maxmemory-samples 9"));
+    let (old, _) = hand_over(&group);
+    for conn in queued {
+        assert_closes(conn, "EXEC");
+    }
+    assert_eq!(texts(portable.ok("EXEC")), ["a"]);
+
+    // Idle clients are closed when the grace period begins. Some blocks end between its deadline and their close.
+    assert!(portable.closed());
+    let pause = Duration::from_millis(2 * FORWARDING_GRACE_MS / late.len() as u64);
+    for conn in late {
+        assert_closes(conn, "EXEC");
+        thread::sleep(pause);
+    }
+    assert_eq!(texts(group[old].conn().ok("CONFIG GET maxmemory-samples"))[1], "5");
 }
 
 /// On `+switch-master`, go-redis closes its connections and repeats their unanswered commands on the new primary.
