@@ -172,7 +172,7 @@ pub(crate) struct Identity {
     pub purpose: Purpose,
     /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
     pub is_resident: bool,
-    /// Whether a command that may write has been forwarded for it.
+    /// Whether a command that may write has been forwarded for it since this member was last the primary.
     pub has_forwarded_write: bool,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
     pub is_member: bool,

@@ -287,8 +287,9 @@ impl Shard {
         }
         let uses_data = traits.may_propagate() || traits.flags().has(Flags::READONLY);
         // A block without data commands may still check a WATCH, or hold a command that must not run here.
-        let ends_block =
-            request.id == self.dispatch.exec_id && (needs_other_member || !client.block.watched.is_empty());
+        let ends_block = request.id == self.dispatch.exec_id
+            && (!client.block.watched.is_empty()
+                || needs_other_member && places::has_block_for_primary(&self.env, client));
         // A resigning primary would describe itself as a replica.
         let asks_role = || matches!(request.command.name, "role" | "info") && may_reside(&self.env, client);
         let is_for_primary = forwards && place.is_some() || places::needs_primary(request.command);

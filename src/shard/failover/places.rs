@@ -78,3 +78,10 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
         _ => (command.group == Group::Server || is_scan(command)).then_some(Place::Primary),
     }
 }
+
+/// Whether the client has queued a command that must not run on a replica.
+pub(super) fn has_block_for_primary(env: &Env, client: &Client) -> bool {
+    let Some(multi) = &client.block.queued else { return false };
+    let mut ids = multi.batch.requests.iter().map(|request| request.command);
+    ids.any(|id| needs_primary(env.commands.get(id)) || for_client(env, client, id).is_some())
+}

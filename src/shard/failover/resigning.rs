@@ -107,6 +107,8 @@ impl Shard {
         let mut blocked = Vec::new();
         for Connection { client, .. } in self.clients.iter_mut() {
             self.failover.set_purpose(&self.env, client, Purpose::Primary);
+            // This member has had all earlier writes as the primary, but a blocked command moves to the successor.
+            client.identity.has_forwarded_write = client.blocked.is_some();
             let is_owed =
                 client.output.withheld.is_some() || client.output.hold != Hold::NONE || client.blocked.is_some();
             if let Some(withheld) = client.output.withheld.as_mut().filter(|_| is_orderly) {

@@ -9,7 +9,7 @@ use super::{Failover, may_reside};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
-use crate::commands::{Command, Flags, Handler, Server};
+use crate::commands::{Command, Flags, Group, Handler, Server};
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::table::ClientTable;
@@ -78,7 +78,10 @@ fn block_argument(args: &Args<'_>, first_key: usize) -> Option<usize> {
 /// Queues a command for the primary. EVALSHA takes its script along, because clients assume that a connection keeps the
 /// scripts that it has run.
 fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Owed) {
-    let name: Option<&[u8]> = match env.commands.get(id).name {
+    let command = env.commands.get(id);
+    client.identity.has_forwarded_write |=
+        command.flags.has(Flags::WRITE) || command.group == Group::Scripting && !only_reads(command);
+    let name: Option<&[u8]> = match command.name {
         "evalsha" => Some(b"eval"),
         "evalsha_ro" => Some(b"eval_ro"),
         _ => None,
@@ -129,7 +132,6 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         upstream.cursors.remove(index);
     }
     if !only_reads(command) {
-        client.identity.has_forwarded_write = true;
         client.identity.purpose = Purpose::Primary;
     }
     let may_block = command.flags.has(Flags::BLOCKING)

@@ -128,26 +128,27 @@ fn a_forwarded_client_neither_reads_nor_saves_the_old_primarys_data() {
         assert_closes(writer, line);
     }
     assert_closes(pooled, "DEBUG DIGEST-VALUE count");
-    operator.ok("DBSIZE");
-    operator.ok("SAVE");
+    for line in ["WAIT 1 0", "MULTI", "DBSIZE", "EXEC", "SAVE"] {
+        operator.ok(line);
+    }
     group[old].conn().ok("DEBUG DIGEST");
 }
 
 #[test]
-fn a_block_without_data_commands_does_not_run_on_the_old_primary() {
+fn a_block_runs_on_the_old_primary_only_if_each_of_its_commands_would() {
     let group = start(&[]);
-    let lines = ["CONFIG SET maxmemory-samples 9", "DEBUG DIGEST", "BGSAVE"];
+    let lines = ["CONFIG SET maxmemory-samples 9", "DEBUG DIGEST"];
     let queued = lines.map(|line| session(&group, &format!("MULTI; {line}")));
-    let mut portable = session(&group, "MULTI; ECHO a");
+    let mut local = session(&group, "MULTI; INFO replication; LASTSAVE");
     let late = [(); 100].map(|()| session(&group, "MULTI; CONFIG SET maxmemory-samples 9"));
     let (old, _) = hand_over(&group);
     for conn in queued {
         assert_closes(conn, "EXEC");
     }
-    assert_eq!(texts(portable.ok("EXEC")), ["a"]);
+    assert!(local.ok("EXEC").items()[0].text().contains("role:slave"));
 
     // Idle clients are closed when the grace period begins. Some blocks end between its deadline and their close.
-    assert!(portable.closed());
+    assert!(local.closed());
     let pause = Duration::from_millis(2 * FORWARDING_GRACE_MS / late.len() as u64);
     for conn in late {
         assert_closes(conn, "EXEC");
