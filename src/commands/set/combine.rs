@@ -243,7 +243,25 @@ impl<'k> Difference<'k> {
     fn members(&mut self) -> impl Iterator<Item = Item<'k>> {
         // Check larger sets first, because they are more likely to contain the member.
         self.others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-        self.from.iter().filter(|member| !self.others.iter().any(|set| set.contains_item(*member)))
+        self.from.iter().filter(|member| self.is_kept(*member))
+    }
+
+    /// Counts the members up to `max_count`.
+    fn count(&mut self, max_count: usize, limits: &Limits) -> usize {
+        if !self.should_subtract_from_copy() {
+            return self.members().take(max_count).count();
+        }
+        // Lookups reach a low limit sooner. They stop once they have cost as much as the copy.
+        let affordable = self.from.len() / self.others.len();
+        let probed = self.from.iter().take(affordable).filter(|member| self.is_kept(*member));
+        if max_count <= affordable && probed.take(max_count).count() == max_count {
+            return max_count;
+        }
+        self.result(limits).as_ref().len().min(max_count)
+    }
+
+    fn is_kept(&self, member: Item<'_>) -> bool {
+        !self.others.iter().any(|set| set.contains_item(member))
     }
 
     fn result(&mut self, limits: &Limits) -> Draft {
@@ -290,11 +308,7 @@ pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub(crate) fn sdiffcard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (count, max_count) = parse_counting(args, None)?;
     let mut difference = Difference::new(&mut ctx.keys, args, 2, count)?;
-    let found = if difference.should_subtract_from_copy() && max_count >= difference.from.len() {
-        difference.result(&ctx.encodings.set).as_ref().len()
-    } else {
-        difference.members().take(max_count).count()
-    };
+    let found = difference.count(max_count, &ctx.encodings.set);
     ctx.out.int(found as i64);
     Ok(())
 }

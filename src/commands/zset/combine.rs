@@ -17,6 +17,9 @@ use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::set::{Set, SetRef};
 use crate::types::zset::{Direction, ScoreBound, Zset, ZsetRef};
 
+/// Copying a member into a temporary index costs about as much as this many lookups.
+const POOLING_COST: usize = 4;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -316,16 +319,25 @@ fn count_intersection(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     count
 }
 
+/// Takes time proportional to the total size of the sources: a large one gets its own pass over the result, and the
+/// small ones share a pass.
 fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
     let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
+    if others.iter().any(|source| source.key == first.key) {
+        return Ok(MemberList::default());
+    }
     let mut all = collect(ctx, first, request.aggregate)?;
+    let (mut pooled, mut index) = (MemberList::default(), Index::with_capacity(0));
     for source in others {
-        if all.len() == 0 {
-            break;
-        }
-        if let Some(members) = members(ctx, source.key)? {
+        let Some(members) = members(ctx, source.key)? else { continue };
+        if others.len() > 1 && source.len * POOLING_COST < all.len() {
+            members.for_each(|name, score| index.merge(&mut pooled, name, score, |kept, _| kept));
+        } else {
             all.retain(|name, score| members.score(name).is_none().then_some(score));
         }
+    }
+    if pooled.len() > 0 {
+        all.retain(|name, score| (!index.contains(&pooled, name)).then_some(score));
     }
     Ok(all)
 }

@@ -76,6 +76,10 @@ impl Index {
         Index { places: HashTable::with_capacity(members) }
     }
 
+    pub(super) fn contains(&self, all: &MemberList, name: &[u8]) -> bool {
+        self.places.find(hash(name), |place| all.name(&all.entries[*place as usize]) == name).is_some()
+    }
+
     /// Adds a member or, if it exists, combines the two scores with `aggregate`.
     pub(super) fn merge(
         &mut self,

@@ -3,6 +3,7 @@
 use crate::commands::testing::Node;
 use crate::keyspace::Policy;
 use crate::resp::Proto;
+use crate::types::dict::HASHED_NAMES;
 use crate::types::set::{Draft, Set};
 
 /// Runs the commands in order and checks their replies.
@@ -320,4 +321,32 @@ fn memory_usage_and_copies_of_large_sets() {
     node.run("zremrangebyrank z 0 899");
     node.run("zincrby z 0.5 member:950");
     check(&mut node, &[("zcard z", ":100\r\n"), ("zcard c", ":1000\r\n"), ("zscore c member:950", "$3\r\n950\r\n")]);
+}
+
+#[test]
+fn combining_many_small_sets_with_a_large_one_takes_few_lookups() {
+    let mut node = Node::new();
+    // Long names need hash tables, whose lookups are counted.
+    for n in 0..1000 {
+        node.run(&format!("ZADD ranked {n} m{n:0100}"));
+        node.run(&format!("SADD all m{n:0100}"));
+        node.run(&format!("SADD s{} m{n:0100}", n.min(200)));
+    }
+    let small: String = (0..200).map(|n| format!(" s{n}")).collect();
+    for (line, members, max_lookups) in [
+        ("ZDIFFSTORE out 201 ranked @", 800, 5000),
+        ("ZDIFFSTORE out 203 ranked s0 @ s200", 0, 5000),
+        ("ZDIFFSTORE out 202 ranked @ ranked", 0, 0),
+        ("ZUNIONSTORE out 201 ranked @", 1000, 5000),
+        ("ZINTERSTORE out 201 ranked @", 0, 5),
+        ("SDIFFSTORE out all @", 800, 5000),
+        ("SDIFFCARD 201 all @ LIMIT 999", 800, 5000),
+        ("SDIFFCARD 201 all @ LIMIT 700", 700, 5000),
+        ("SDIFFCARD 201 s200 @ LIMIT 1", 1, 200),
+        ("SDIFFCARD 202 all @ s200 LIMIT 1", 0, 6000),
+    ] {
+        HASHED_NAMES.set(0);
+        assert_eq!(node.ask(&line.replace('@', &small)), format!(":{members}\r\n"), "{line}");
+        assert!(HASHED_NAMES.get() <= max_lookups, "{line}: {} lookups", HASHED_NAMES.get());
+    }
 }

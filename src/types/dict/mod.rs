@@ -73,9 +73,17 @@ pub(crate) trait Element: Clone + Send + Sync {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Counts the calls of [`hash`], as a measure of work.
+    pub(crate) static HASHED_NAMES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// Hashes a name with the process's random seed. An unguessable seed keeps clients from choosing names that collide.
 #[inline]
 pub(crate) fn hash(name: &[u8]) -> u64 {
+    #[cfg(test)]
+    HASHED_NAMES.set(HASHED_NAMES.get() + 1);
     static SECRETS: OnceLock<RapidSecrets> = OnceLock::new();
     rapidhash_v3_micro_inline::<true, false>(name, SECRETS.get_or_init(RapidSecrets::random))
 }
