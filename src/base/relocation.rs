@@ -11,7 +11,6 @@
 //! - A block with a page of its own does not move, so one move copies at most 512 KiB.
 //! - A value may change or be replaced during a pause. The walk then skips or repeats some of its parts.
 
-use std::collections::VecDeque;
 use std::mem::{self, ManuallyDrop};
 use std::ops::ControlFlow;
 use std::ptr::{self, NonNull};
@@ -142,14 +141,6 @@ impl Mover {
     pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
         if self.should_move(items.as_ptr(), items.capacity() * size_of::<T>()) {
             let mut old = mem::replace(items, Vec::with_capacity(items.capacity()));
-            items.append(&mut old);
-        }
-    }
-
-    /// Moves a queue's buffer, without visiting its items.
-    pub(crate) fn deque<T>(&mut self, items: &mut VecDeque<T>) {
-        if self.should_move(items.as_slices().0.as_ptr(), items.capacity() * size_of::<T>()) {
-            let mut old = mem::replace(items, VecDeque::with_capacity(items.capacity()));
             items.append(&mut old);
         }
     }

@@ -58,7 +58,13 @@ impl Effects {
     ) -> Effects {
         let mut effects = Effects::default();
         let (mut oldest, mut has_skipped, mut referenced) = (0, false, Vec::new());
-        let end = if references == ReferencePolicy::Respect { stream.read_by_all() } else { Id::MAX };
+        let end = match keep {
+            Keep::Last(kept) if stream.len() <= kept => None,
+            Keep::From(id) if stream.log().first_id() >= id => None,
+            Keep::Last(_) | Keep::From(_) if references == ReferencePolicy::Respect => stream.read_by_all(),
+            Keep::Last(_) | Keep::From(_) => Some(Id::MAX),
+        };
+        let Some(end) = end else { return effects };
         stream.log().select_for_trim(keep, precision, end, |id| {
             match (references, stream.groups().any(|group| group.get_pending(id).is_some())) {
                 (ReferencePolicy::Respect, true) => {

@@ -10,8 +10,6 @@ use crate::types::stream::{Consumer, Entries, Group, Id, Idempotency, Log, Strea
 /// COUNT.
 const DEFAULT_FULL_COUNT: u64 = 10;
 
-const ID_BYTES: usize = size_of::<Id>();
-
 /// XINFO CONSUMERS key group
 pub(crate) fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
@@ -83,7 +81,7 @@ pub(crate) fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     out.bulk_str("radix-tree-keys");
     out.int(log.blocks() as i64);
     out.bulk_str("radix-tree-nodes");
-    out.int(radix_tree_nodes(log) as i64);
+    out.int(log.radix_tree_nodes() as i64);
     out.bulk_str("last-generated-id");
     write_id(out, log.last_id());
     out.bulk_str("max-deleted-entry-id");
@@ -178,49 +176,6 @@ fn write_consumer(out: &mut Writer<'_>, group: &Group, consumer: &Consumer, show
         out.int(pending.map_or(0, |pending| pending.delivered_ms));
         out.int(pending.map_or(0, |pending| pending.deliveries));
     }
-}
-
-/// Returns `radix-tree-nodes` for XINFO STREAM: the size of the radix tree that Redis would build from the IDs of the
-/// stream's blocks. That tree has one leaf per block, one node per branching point, and one node per unbranched run of
-/// bytes.
-fn radix_tree_nodes(log: &Log) -> usize {
-    let mut nodes = log.blocks().max(1);
-    // The branching points on the path to the most recent stream block's ID: the byte offsets at which earlier block
-    // IDs diverge from it, in ascending order.
-    let mut forks: Vec<usize> = Vec::new();
-    let mut last: Option<[u8; ID_BYTES]> = None;
-    for id in log.block_ids().map(Id::to_bytes) {
-        if let Some(last) = last {
-            let common = id.iter().zip(&last).take_while(|(a, b)| a == b).count();
-            nodes += unbranched_node_count(ID_BYTES, forks.last().copied().max(Some(common)));
-            nodes += pop_forks_and_count_nodes(&mut forks, Some(common));
-            if forks.last() != Some(&common) {
-                forks.push(common);
-            }
-        }
-        last = Some(id);
-    }
-    if last.is_some() {
-        nodes += unbranched_node_count(ID_BYTES, forks.last().copied());
-        nodes += pop_forks_and_count_nodes(&mut forks, None);
-    }
-    nodes
-}
-
-/// Pops the branching points deeper than `below` from `forks`. Returns the number of radix tree nodes for these
-/// branching points and for the unbranched runs of bytes that lead to them.
-fn pop_forks_and_count_nodes(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
-    let mut nodes = 0;
-    while let Some(fork) = forks.pop_if(|fork| Some(*fork) > below) {
-        nodes += 1 + unbranched_node_count(fork, forks.last().copied().max(below));
-    }
-    nodes
-}
-
-/// Returns the number of radix tree nodes (0 or 1) for the unbranched bytes between the branching point at depth `fork`
-/// and its child at `depth`. The first of those bytes is stored in the branching node itself.
-fn unbranched_node_count(depth: usize, fork: Option<usize>) -> usize {
-    usize::from(depth > fork.map_or(0, |fork| fork + 1))
 }
 
 /// XINFO HELP

@@ -7,7 +7,7 @@
 //! - A consumer keeps its number until it is deleted. `by_name` holds all consumer numbers in name order.
 //!
 //! A group stores each pending entry once, with its owner's number, and a consumer's list holds only IDs. Both are
-//! shared with clones leaf by leaf. A write to a shared group copies its list of leaves and one pointer per consumer.
+//! shared with clones leaf by leaf.
 //!
 //! Times are Unix milliseconds.
 
@@ -18,7 +18,7 @@ use super::id::Id;
 use super::id_map::IdMap;
 use super::log::Log;
 use super::pending::{ConsumerId, Pending, PendingList};
-use super::sorted_list::{ItemPosition, SortedList};
+use super::sequence::Sequence;
 use crate::base::relocation::{Mover, Relocate, Walk};
 
 /// Size of an `Arc`'s reference counts.
@@ -63,14 +63,14 @@ pub struct Group {
     pub entries_read: Option<i64>,
     pending: PendingList,
     /// Consumers, indexed by [`ConsumerId`]. `None` marks the unused number of a deleted consumer.
-    consumers: Vec<Option<Arc<Consumer>>>,
-    by_name: SortedList<u32>,
-    vacant: Vec<u32>,
+    consumers: Sequence<Option<Arc<Consumer>>>,
+    by_name: Sequence<u32>,
+    vacant: Sequence<u32>,
 }
 
 impl Group {
     pub fn new(name: &[u8], last_id: Id, entries_read: Option<i64>) -> Self {
-        let (consumers, by_name, vacant) = (Vec::new(), SortedList::default(), Vec::new());
+        let (consumers, by_name, vacant) = Default::default();
         Self { name: name.into(), last_id, entries_read, pending: PendingList::default(), consumers, by_name, vacant }
     }
 
@@ -116,8 +116,9 @@ impl Group {
         self.by_name.get(place).copied().map(ConsumerId)
     }
 
-    fn find_name_position(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
-        self.by_name.find(|&number| self.consumer(ConsumerId(number)).map_or(&[][..], Consumer::name).cmp(name))
+    fn find_name_position(&self, name: &[u8]) -> Result<usize, usize> {
+        self.by_name
+            .binary_search_by(|&number| self.consumer(ConsumerId(number)).map_or(&[][..], Consumer::name).cmp(name))
     }
 
     /// Adds a consumer. Returns `None` if the name is taken.
@@ -344,9 +345,9 @@ impl Group {
             + self.pending.heap_bytes()
             // Each pending ID is also stored in the list of the consumer that owns it.
             + (self.pending.len() - self.released_len()) * size_of::<Id>()
-            + self.consumers.capacity() * size_of::<Option<Arc<Consumer>>>()
-            + self.vacant.capacity() * size_of::<u32>()
-            + self.by_name.heap_bytes(consumer)
+            + self.consumers.heap_bytes()
+            + self.vacant.heap_bytes()
+            + self.by_name.heap_bytes() + self.by_name.estimate_sum(consumer)
     }
 
     #[cfg(test)]
@@ -404,8 +405,7 @@ fn has_tombstones_from(log: &Log, start: Id) -> bool {
 impl Relocate for Group {
     fn relocate(&mut self, mover: &mut Mover) -> Walk {
         mover.boxed_bytes(&mut self.name);
-        mover.vec(&mut self.vacant);
-        mover.parts(&mut [&mut self.pending, &mut self.consumers, &mut self.by_name])
+        mover.parts(&mut [&mut self.pending, &mut self.consumers, &mut self.by_name, &mut self.vacant])
     }
 }
 

@@ -1,21 +1,19 @@
-//! A two-level ordered map from stream IDs to values: leaves of about a hundred entries, and a list of the leaves.
+//! An ordered map from stream IDs to values: leaves of about a hundred entries, and a [`Sequence`] of the leaves.
 //!
 //! Invariants
-//! - IDs are strictly increasing across leaves, no leaf is empty, and the list stores each leaf's first ID.
-//! - Leaves are shared between clones and copied on write, so a clone costs one pointer per leaf.
+//! - IDs are strictly increasing across leaves, no leaf is empty, and the sequence stores each leaf's first ID.
+//! - Leaves are shared between clones and copied on write.
 //! - Appending fills leaves completely. A leaf less than a quarter full joins a neighbour if the result is at most
 //!   three quarters full.
 //!
 //! It holds the blocks of a stream, the pending entries of a group, and the pending IDs of a consumer.
-//!
-//! Unlike the other ordered containers, it is not a B+ tree. IDs are appended at one end and mostly removed at the
-//! other, which takes constant time here, and a cursor is two indexes instead of a path.
+//! IDs are appended at one end and mostly removed at the other. A cursor is two indexes instead of a path.
 
-use std::collections::VecDeque;
 use std::mem::size_of;
 use std::sync::Arc;
 
 use super::id::Id;
+use super::sequence::Sequence;
 use crate::base::relocation::{Mover, Relocate, Walk};
 
 /// Maximum entries per leaf. Small in tests, so that leaves split and join.
@@ -28,7 +26,7 @@ const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct IdMap<V> {
-    leaves: VecDeque<LeafRef<V>>,
+    leaves: Sequence<LeafRef<V>>,
     len: usize,
 }
 
@@ -78,7 +76,7 @@ impl Position {
 
 impl<V> Default for IdMap<V> {
     fn default() -> Self {
-        Self { leaves: VecDeque::new(), len: 0 }
+        Self { leaves: Sequence::new(), len: 0 }
     }
 }
 
@@ -100,7 +98,8 @@ impl<V: Clone> IdMap<V> {
 
     #[inline]
     pub(super) fn last(&self) -> Option<(Id, &V)> {
-        self.at(self.last_position()?)
+        let leaf = &self.leaves.last()?.leaf;
+        leaf.ids.last().copied().zip(leaf.values.last())
     }
 
     #[inline]
@@ -136,7 +135,7 @@ impl<V: Clone> IdMap<V> {
     /// Returns the only leaf that can contain `id`.
     #[inline]
     fn leaf_of(&self, id: Id) -> usize {
-        self.leaves.partition_point(|top| top.first <= id).saturating_sub(1)
+        self.leaves.binary_search_by(|top| top.first.cmp(&id)).unwrap_or_else(|next| next.saturating_sub(1))
     }
 
     #[inline]
@@ -197,7 +196,7 @@ impl<V: Clone> IdMap<V> {
     #[inline]
     fn push(&mut self, id: Id, value: V) {
         self.len += 1;
-        if let Some(top) = self.leaves.back_mut()
+        if let Some(top) = self.leaves.last_mut()
             && top.leaf.ids.len() < MAX_LEAF_LEN
         {
             let leaf = Arc::make_mut(&mut top.leaf);
@@ -209,7 +208,7 @@ impl<V: Clone> IdMap<V> {
         let mut leaf = Leaf::with_capacity(if self.leaves.is_empty() { 1 } else { MAX_LEAF_LEN });
         leaf.ids.push(id);
         leaf.values.push(value);
-        self.leaves.push_back(LeafRef { first: id, leaf: Arc::new(leaf) });
+        self.leaves.push(LeafRef { first: id, leaf: Arc::new(leaf) });
     }
 
     fn insert_or_replace_in_leaf(&mut self, id: Id, value: V) -> Option<V> {
@@ -297,7 +296,7 @@ impl<V: Clone> IdMap<V> {
     /// Keeps only the entries that satisfy `keep`. A leaf whose entries are all kept is not copied for filtering.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(Id, &V) -> bool) {
         let mut kept = Self::default();
-        for mut top in std::mem::take(&mut self.leaves) {
+        while let Some(mut top) = self.leaves.remove(0) {
             let flags: Vec<bool> =
                 top.leaf.ids.iter().zip(&top.leaf.values).map(|(&id, value)| keep(id, value)).collect();
             if flags.contains(&false) {
@@ -309,9 +308,9 @@ impl<V: Clone> IdMap<V> {
                 top.first = first;
             }
             kept.len += top.leaf.ids.len();
-            match kept.leaves.back_mut() {
+            match kept.leaves.last_mut() {
                 Some(last) if last.leaf.ids.len() + top.leaf.ids.len() <= MAX_JOINED_LEN => append(last, top),
-                Some(_) | None => kept.leaves.push_back(top),
+                Some(_) | None => kept.leaves.push(top),
             }
         }
         *self = kept;
@@ -320,14 +319,15 @@ impl<V: Clone> IdMap<V> {
     /// Iterates over the entries in `start..=end`.
     #[inline]
     pub(super) fn range(&self, start: Id, end: Id) -> Range<'_, V> {
-        Range { map: self, position: self.ceiling(start), end }
+        let position = self.ceiling(start);
+        Range { map: self, top: self.leaves.get(position.leaf), position, end }
     }
 
     /// Frees about `budget` values, and returns the number freed.
     pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = 0;
         while freed < budget
-            && let Some(mut top) = self.leaves.pop_back()
+            && let Some(mut top) = self.leaves.pop()
         {
             // Dropping a leaf that a clone shares frees nothing.
             let Some(leaf) = Arc::get_mut(&mut top.leaf) else {
@@ -341,7 +341,7 @@ impl<V: Clone> IdMap<V> {
             leaf.ids.truncate(keep);
             leaf.values.truncate(keep);
             if keep > 0 {
-                self.leaves.push_back(top);
+                self.leaves.push(top);
             }
         }
         freed
@@ -351,20 +351,19 @@ impl<V: Clone> IdMap<V> {
     /// there is only one.
     pub(super) fn heap_bytes(&self) -> usize {
         let entry = size_of::<Id>() + size_of::<V>();
-        let entries = match (self.leaves.len(), self.leaves.front()) {
+        let entries = match (self.leaves.len(), self.leaves.first()) {
             (1, Some(top)) => top.leaf.ids.capacity(),
             (leaves, _) => leaves * MAX_LEAF_LEN,
         };
-        self.leaves.capacity() * size_of::<LeafRef<V>>()
-            + self.leaves.len() * (ARC_BYTES + size_of::<Leaf<V>>())
-            + entries * entry
+        self.leaves.heap_bytes() + self.leaves.len() * (ARC_BYTES + size_of::<Leaf<V>>()) + entries * entry
     }
 
     #[cfg(test)]
     pub(super) fn check(&self) {
         let mut last = None;
         let mut len = 0;
-        for top in &self.leaves {
+        self.leaves.check();
+        for top in self.leaves.iter() {
             assert!(
                 !top.leaf.ids.is_empty()
                     && top.leaf.ids.len() <= MAX_LEAF_LEN
@@ -405,6 +404,8 @@ fn append<V: Clone>(left: &mut LeafRef<V>, right: LeafRef<V>) {
 /// The iterator returned by [`IdMap::range`].
 pub(super) struct Range<'a, V> {
     map: &'a IdMap<V>,
+    /// The leaf at `position`.
+    top: Option<&'a LeafRef<V>>,
     position: Position,
     end: Id,
 }
@@ -414,19 +415,23 @@ impl<'a, V: Clone> Iterator for Range<'a, V> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let (id, value) = self.map.at(self.position)?;
+        let leaf = &self.top?.leaf;
+        let (id, value) = (leaf.ids[self.position.slot], &leaf.values[self.position.slot]);
         if id > self.end {
             return None;
         }
-        self.position = self.map.next(self.position);
+        self.position.slot += 1;
+        if self.position.slot == leaf.ids.len() {
+            self.position = Position { leaf: self.position.leaf + 1, slot: 0 };
+            self.top = self.map.leaves.get(self.position.leaf);
+        }
         Some((id, value))
     }
 }
 
 impl<V: Relocate> Relocate for IdMap<V> {
     fn relocate(&mut self, mover: &mut Mover) -> Walk {
-        mover.deque(&mut self.leaves);
-        mover.each(self.leaves.len(), |mover, index| self.leaves[index].leaf.relocate(mover))
+        self.leaves.relocate_with(mover, &mut |top, mover| top.leaf.relocate(mover))
     }
 }
 

@@ -7,34 +7,25 @@
 //! - A producer has 1 to `max_size` records, and exactly one item in `checks`.
 //! - A record counts until [`Idempotency::expire`] removes it, as in Redis. That is at least `duration_s` after the time
 //!   in its entry ID, and only after the producer's older records.
-//!
-//! Producers are shared with clones, so a write to a shared stream copies one producer and the list of producers.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::mem::size_of;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::id::Id;
+use super::producer::{ARC_BYTES, Producer};
+use super::sequence::Sequence;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 
 /// The shortest time between two checks of one producer for expired records. Redis checks once per second.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
-/// The most producers, and bytes of their names, whose map compaction rebuilds. That is done in one step.
-const MAX_REBUILT_PRODUCERS: usize = 1024;
-const MAX_REBUILT_NAME_BYTES: usize = 256 << 10;
-
-/// Size of an `Arc`'s reference counts.
-const ARC_BYTES: usize = 16;
-/// The memory of a producer without its name and records: its allocation, and its items in the map and in `checks`.
+/// The memory of a producer without its name and records: its allocation, and its items in `producers` and `checks`.
 const PRODUCER_BYTES: usize = 2 * ARC_BYTES + size_of::<Producer>() + 3 * size_of::<(Name, u64)>();
 
-/// A producer's name or an iid.
+/// A producer's name.
 type Name = Arc<[u8]>;
 
 /// How long and how many messages a stream remembers: `stream-idmp-duration` and `stream-idmp-maxsize`, or XCFGSET.
@@ -56,50 +47,11 @@ impl IdempotencyLimits {
     }
 }
 
-/// The records of one producer.
-#[derive(Clone, Default)]
-pub struct Producer {
-    /// The iids, oldest first.
-    order: VecDeque<Name>,
-    ids: HashMap<Name, Id>,
-    /// The size of the iids' allocations.
-    iid_bytes: usize,
-}
+/// Producers in name order.
+type Producers = Sequence<(Name, Arc<Producer>)>;
 
-impl Producer {
-    /// Iterates over the records, oldest first.
-    pub fn records(&self) -> impl ExactSizeIterator<Item = (&[u8], Id)> {
-        self.order.iter().map(|iid| (&**iid, self.ids[iid]))
-    }
-
-    fn oldest(&self) -> Option<Id> {
-        self.records().next().map(|(_, id)| id)
-    }
-
-    fn remove_at(&mut self, at: usize) {
-        if let Some(iid) = self.order.remove(at) {
-            self.ids.remove(&iid);
-            self.iid_bytes -= ARC_BYTES + iid.len();
-        }
-    }
-
-    /// Adds a record as the newest. It displaces a record with the same iid, or else the oldest if the queue is full.
-    fn push(&mut self, iid: &[u8], id: Id, max_size: usize) {
-        if self.ids.contains_key(iid) {
-            // Only on a replica that has yet to expire the record, which is therefore near the front.
-            self.remove_at(self.order.iter().position(|old| **old == *iid).unwrap_or_default());
-        } else if self.order.len() >= max_size {
-            self.remove_at(0);
-        }
-        let iid = Name::from(iid);
-        self.iid_bytes += ARC_BYTES + iid.len();
-        self.ids.insert(Arc::clone(&iid), id);
-        self.order.push_back(iid);
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.iid_bytes + self.order.capacity() * size_of::<Name>() + self.ids.allocation_size()
-    }
+fn find_producer(producers: &Producers, name: &[u8]) -> Result<usize, usize> {
+    producers.binary_search_by(|(other, _)| (**other).cmp(name))
 }
 
 /// A stream's settings, records and counters for idempotent producers.
@@ -108,9 +60,9 @@ pub struct Idempotency {
     limits: IdempotencyLimits,
     /// Whether the limits are the stream's own, and not just the directives at the time when it was created.
     has_own_limits: bool,
-    producers: BTreeMap<Name, Arc<Producer>>,
+    producers: Producers,
     /// The time at which each producer is next checked for expired records, earliest first.
-    checks: BinaryHeap<Reverse<(u64, Name)>>,
+    checks: Sequence<(u64, Name)>,
     /// The number of records of all producers.
     records: usize,
     /// The heap size of all producers.
@@ -129,8 +81,8 @@ impl Idempotency {
         Self {
             limits,
             has_own_limits: false,
-            producers: BTreeMap::new(),
-            checks: BinaryHeap::new(),
+            producers: Sequence::new(),
+            checks: Sequence::new(),
             records: 0,
             producer_bytes: 0,
             added: 0,
@@ -159,7 +111,7 @@ impl Idempotency {
     }
 
     pub fn has_producer(&self, name: &[u8]) -> bool {
-        self.producers.contains_key(name)
+        find_producer(&self.producers, name).is_ok()
     }
 
     /// Returns the number of records of all producers.
@@ -169,48 +121,53 @@ impl Idempotency {
 
     /// Returns the ID of the entry that a producer's message became, if the message is remembered.
     pub fn find(&self, producer: &[u8], iid: &[u8]) -> Option<Id> {
-        self.producers.get(producer)?.ids.get(iid).copied()
+        let (_, producer) = &self.producers[find_producer(&self.producers, producer).ok()?];
+        producer.find(iid)
     }
 
     /// Remembers that a producer's message became the entry `id`.
     pub fn record(&mut self, name: &[u8], iid: &[u8], id: Id, now_ms: u64) {
-        if !self.has_producer(name) {
-            let name = Name::from(name);
-            self.producer_bytes += PRODUCER_BYTES + name.len();
-            self.producers.insert(Arc::clone(&name), Arc::default());
-            self.schedule_check(name, id, now_ms);
-        }
         let max_size = self.limits.max_size as usize;
-        self.change_producer(name, |producer| producer.push(iid, id, max_size));
+        let at = find_producer(&self.producers, name).unwrap_or_else(|at| {
+            let name = Name::from(name);
+            let producer = Producer::new(max_size);
+            self.producer_bytes += PRODUCER_BYTES + name.len() + producer.heap_bytes();
+            self.producers.insert(at, (Arc::clone(&name), Arc::new(producer)));
+            self.schedule_check(name, id, now_ms);
+            at
+        });
+        self.change_producer(at, |producer| producer.push(iid, id, max_size));
         self.added = self.added.wrapping_add(1);
     }
 
     fn schedule_check(&mut self, name: Name, oldest: Id, now_ms: u64) {
-        self.checks.push(Reverse((self.limits.expiry_ms(oldest).max(now_ms + CHECK_INTERVAL_MS), name)));
+        let check = (self.limits.expiry_ms(oldest).max(now_ms + CHECK_INTERVAL_MS), name);
+        let (Ok(at) | Err(at)) = self.checks.binary_search_by(|other| other.cmp(&check));
+        self.checks.insert(at, check);
     }
 
     /// Changes a producer, and updates the sums over all producers.
-    fn change_producer(&mut self, name: &[u8], change: impl FnOnce(&mut Producer)) {
-        let Some(shared) = self.producers.get_mut(name) else { return };
-        self.records -= shared.order.len();
+    fn change_producer(&mut self, at: usize, change: impl FnOnce(&mut Producer)) {
+        let (_, shared) = &mut self.producers[at];
+        self.records -= shared.len();
         self.producer_bytes -= shared.heap_bytes();
         let producer = Arc::make_mut(shared);
         change(producer);
-        self.records += producer.order.len();
+        self.records += producer.len();
         self.producer_bytes += producer.heap_bytes();
     }
 
     /// Removes a producer whose item has been taken from `checks`. Returns the number of its records.
-    fn remove_producer(&mut self, name: &[u8]) -> usize {
-        let Some(producer) = self.producers.remove(name) else { return 0 };
-        self.records -= producer.order.len();
+    fn remove_producer(&mut self, at: usize) -> usize {
+        let Some((name, producer)) = self.producers.remove(at) else { return 0 };
+        self.records -= producer.len();
         self.producer_bytes -= PRODUCER_BYTES + name.len() + producer.heap_bytes();
-        producer.order.len()
+        producer.len()
     }
 
     /// Returns the time after which [`Self::expire`] has work to do.
     pub fn next_check_ms(&self) -> Option<u64> {
-        self.checks.peek().map(|Reverse((at_ms, _))| *at_ms)
+        self.checks.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Removes expired records, and producers that have no other, for at most `budget` steps. Returns the steps taken.
@@ -219,10 +176,11 @@ impl Idempotency {
         let is_expired = |id: Id| limits.expiry_ms(id) <= now_ms;
         while steps < budget
             && self.next_check_ms().is_some_and(|at_ms| at_ms < now_ms)
-            && let Some(Reverse((at_ms, name))) = self.checks.pop()
+            && let Some((at_ms, name)) = self.checks.remove(0)
+            && let Ok(at) = find_producer(&self.producers, &name)
         {
             let mut oldest = None;
-            self.change_producer(&name, |producer| {
+            self.change_producer(at, |producer| {
                 while steps < budget && producer.oldest().is_some_and(is_expired) {
                     producer.remove_at(0);
                     steps += 1;
@@ -231,49 +189,26 @@ impl Idempotency {
             });
             steps = budget.min(steps + 1);
             match oldest {
-                None => drop(self.remove_producer(&name)),
-                Some(id) if is_expired(id) => self.checks.push(Reverse((at_ms, name))),
+                None => drop(self.remove_producer(at)),
+                Some(id) if is_expired(id) => self.checks.insert(0, (at_ms, name)),
                 Some(id) => self.schedule_check(name, id, now_ms),
             }
         }
-        if self.checks.len() < self.checks.capacity() / 4 {
-            self.checks.shrink_to_fit();
+        if self.checks.is_empty() {
+            self.checks = Sequence::new();
+            self.producers = Sequence::new();
         }
         steps
-    }
-
-    /// Rebuilds the map, the checks and the names that they share, if a part of them is on a sparse allocator page.
-    fn relocate_names(&mut self, mover: &mut Mover) {
-        if mover.is_resuming()
-            || self.producers.len() > MAX_REBUILT_PRODUCERS
-            || self.producers.keys().map(|name| name.len()).sum::<usize>() > MAX_REBUILT_NAME_BYTES
-        {
-            return;
-        }
-        let mut moves = mover.should_move(self.checks.as_slice().as_ptr(), size_of_val(self.checks.as_slice()));
-        for name in self.producers.keys().filter(|name| is_unshared(name)) {
-            // The first test is for the map's node.
-            moves |= mover.should_move(name, size_of::<Name>()) | mover.should_move_arc(name);
-        }
-        if !moves {
-            return;
-        }
-        let checks = BinaryHeap::with_capacity(self.checks.capacity());
-        let mut old = std::mem::take(&mut self.producers);
-        for Reverse((at_ms, name)) in std::mem::replace(&mut self.checks, checks) {
-            let name = Name::from(&*name);
-            self.producers.extend(old.remove(&name).map(|producer| (Arc::clone(&name), producer)));
-            self.checks.push(Reverse((at_ms, name)));
-        }
     }
 
     /// Frees producers with about `budget` records, and returns whether more remain.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         let mut freed = 0;
         while freed < budget
-            && let Some(Reverse((_, name))) = self.checks.pop()
+            && let Some((_, name)) = self.checks.pop()
+            && let Ok(at) = find_producer(&self.producers, &name)
         {
-            freed += self.remove_producer(&name);
+            freed += self.remove_producer(at);
         }
         !self.checks.is_empty()
     }
@@ -312,42 +247,23 @@ pub(crate) fn automatic_iid<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8]
     ((u128::from(high) << 64) | u128::from(low)).to_le_bytes()
 }
 
-/// Returns whether only its map and its queue hold a name, and no clone of them.
-fn is_unshared(name: &Name) -> bool {
-    Arc::strong_count(name) == 2
-}
-
 impl Relocate for Idempotency {
     fn relocate(&mut self, mover: &mut Mover) -> Walk {
-        self.relocate_names(mover);
-        mover.each(self.checks.len(), |mover, index| {
-            let Reverse((_, name)) = &self.checks.as_slice()[index];
-            let Some(producer) = self.producers.get_mut(name) else { return DONE };
-            // Replacing keys can make the producer's table grow.
-            self.producer_bytes -= producer.heap_bytes();
-            let walk = producer.relocate(mover);
-            self.producer_bytes += producer.heap_bytes();
-            walk
-        })
-    }
-}
-
-impl Relocate for Producer {
-    fn relocate(&mut self, mover: &mut Mover) -> Walk {
-        mover.deque(&mut self.order);
-        if self.ids.values().next().is_some_and(|id| mover.should_move(id, self.ids.allocation_size())) {
-            self.ids = self.ids.clone();
-        }
-        mover.each(self.order.len(), |mover, index| {
-            let iid = &mut self.order[index];
-            if is_unshared(iid)
-                && mover.should_move_arc(iid)
-                && let Some(id) = self.ids.remove(&*iid)
-            {
-                *iid = Name::from(&**iid);
-                self.ids.insert(Arc::clone(iid), id);
-            }
-            DONE
+        let Self { producers, checks, .. } = self;
+        mover.each(2, |mover, part| match part {
+            0 => producers.relocate_with(mover, &mut |(_, producer), mover| producer.relocate(mover)),
+            _ => checks.relocate_with(mover, &mut |(_, name), mover| {
+                // A name moves if only its check and its producer hold it.
+                if Arc::strong_count(name) == 2
+                    && let Ok(at) = find_producer(producers, name)
+                    && let Some((same_name, _)) = producers.get_unshared(at)
+                    && mover.should_move_arc(name)
+                {
+                    *name = Name::from(&**name);
+                    *same_name = Arc::clone(name);
+                }
+                DONE
+            }),
         })
     }
 }

@@ -21,6 +21,7 @@ use super::block::{Block, BlockLimits, BlockMeta, Fields, Head, MAX_BLOCK_BYTES,
 use super::id::{Id, NewId};
 use super::id_map::{IdMap, Position};
 use super::iter::Entries;
+use super::radix;
 use super::sealed::{OpenedBlock, SealedBlock, uncompressed_heap_bytes};
 use crate::base::relocation::{Mover, Relocate, Walk};
 use crate::types::lz4::{CompressionBackoff, Packing};
@@ -89,6 +90,7 @@ pub struct Log {
     tail: Option<Arc<Block>>,
     /// Heap size of the sealed blocks: all stream blocks except the last one.
     sealed_bytes: usize,
+    radix_tree_nodes: usize,
     compression_backoff: CompressionBackoff,
     /// The first ID of the block that was most recently decompressed for modification. That block is compressed again
     /// when another block is decompressed.
@@ -155,9 +157,27 @@ impl Log {
 
     /// Iterates over the first ID of each stream block. Reads no block except the last, because the index holds the
     /// other IDs.
-    pub fn block_ids(&self) -> impl Iterator<Item = Id> {
+    #[cfg(test)]
+    fn block_ids(&self) -> impl Iterator<Item = Id> {
         let sealed = self.sealed.range(Id::MIN, Id::MAX).map(|(id, _)| id);
         sealed.chain(self.tail.as_ref().map(|tail| tail.first()))
+    }
+
+    /// Returns the highest ID of a block that is at most `id`.
+    pub(super) fn block_id_up_to(&self, id: Id) -> Option<Id> {
+        let tail = self.tail.as_ref()?.first();
+        if tail <= id { Some(tail) } else { Some(self.sealed.at(self.sealed.floor(id)?)?.0) }
+    }
+
+    /// Returns the lowest ID of a block that is at least `id`.
+    pub(super) fn block_id_from(&self, id: Id) -> Option<Id> {
+        let tail = self.tail.as_ref()?.first();
+        (tail >= id).then(|| self.sealed.at(self.sealed.ceiling(id)).map_or(tail, |(first, _)| first))
+    }
+
+    /// Returns what XINFO reports as `radix-tree-nodes`. An empty tree has its root.
+    pub fn radix_tree_nodes(&self) -> usize {
+        self.radix_tree_nodes.max(1)
     }
 
     fn block_positions_from(&self, id: Id) -> impl Iterator<Item = BlockPosition> {
@@ -240,6 +260,7 @@ impl Log {
     /// Makes `block` the stream's last block. The previous last block is sealed: it is moved to the index and receives
     /// no more entries.
     fn push_block(&mut self, block: Block) {
+        self.radix_tree_nodes += radix::nodes_for_block(self, block.first());
         if let Some(mut full) = self.tail.replace(Arc::new(block)) {
             // Do not shrink a block that a clone of the stream shares. That would need a copy and free nothing.
             if let Some(full) = Arc::get_mut(&mut full) {
@@ -553,6 +574,7 @@ impl Log {
     }
 
     fn remove_block(&mut self, place: BlockPosition) {
+        let Some(id) = self.block_meta(place).map(BlockMeta::first) else { return };
         match place {
             BlockPosition::Sealed(position) => {
                 if let Some(block) = self.sealed.remove_at(position) {
@@ -561,6 +583,7 @@ impl Log {
             }
             BlockPosition::Tail => self.tail = self.take_last_sealed().map(SealedBlock::into_plain),
         }
+        self.radix_tree_nodes -= radix::nodes_for_block(self, id);
     }
 
     /// Removes and returns the newest sealed block. The caller may make it the stream's last block again, which
@@ -591,6 +614,7 @@ impl Log {
     #[cfg(test)]
     pub(super) fn check(&self) {
         self.sealed.check();
+        assert_eq!(self.radix_tree_nodes, radix::count_nodes(&self.block_ids().collect::<Vec<_>>(), None));
         let (mut place, mut live, mut last) = (self.front(), 0, None);
         let mut bytes = 0;
         while let Some(at) = place {

@@ -2,17 +2,17 @@
 //!
 //! - [`Log`] holds the counters and the entries, in [`block`]s of about a hundred. [`iter`] iterates over them.
 //! - [`Group`] holds the state of a consumer group, and [`pending`] its unacknowledged entries.
-//! - [`idempotency`] remembers the messages of idempotent producers.
+//! - [`idempotency`] remembers the messages of each idempotent [`producer`].
 //! - [`references`] determines which entries the groups still need.
 //! - [`sealed`] compresses the blocks between the first and the last few.
 //! - [`id_map`] is the map keyed by ID that logs and groups are built on.
-//! - [`sorted_list`] is the list that indexes groups and consumers by name.
+//! - [`sequence`] is the vector that holds groups, consumers, producers and the leaves of those maps.
+//! - [`radix`] counts the nodes that Redis's index of the blocks would have.
 //! - [`listpack`] computes element sizes in Redis's block format, which decide when a block is full. [`load`] exports
 //!   the types for reading and writing that format.
 //!
 //! Guarantees
-//! - A clone costs one pointer per about ten thousand entries and one per group. Afterwards a write copies a block, a
-//!   leaf or a group's list of leaves, never the whole stream.
+//! - A clone takes constant time. Afterwards a write copies a block or a leaf, and the small nodes that lead to it.
 //! - Only trimming, deleting a consumer, and a group's first read with CLAIM, take time that grows with the amount
 //!   of data.
 //!
@@ -27,9 +27,11 @@ mod iter;
 mod listpack;
 mod log;
 mod pending;
+mod producer;
+mod radix;
 mod references;
 mod sealed;
-mod sorted_list;
+mod sequence;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -50,7 +52,7 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use block::Block;
-use sorted_list::{ItemPosition, SortedList};
+use sequence::Sequence;
 
 use crate::base::relocation::{Mover, Relocate, Walk};
 
@@ -59,7 +61,9 @@ use crate::base::relocation::{Mover, Relocate, Walk};
 pub struct Stream {
     log: Log,
     /// Consumer groups in name order.
-    groups: SortedList<Arc<Group>>,
+    groups: Sequence<Arc<Group>>,
+    /// The index of the group that had read least at the last trim with ACKED. The next trim asks it first.
+    slowest_group: usize,
     /// `None` stands for [`idempotency::UNUSED`].
     idempotency: Option<Arc<Idempotency>>,
 }
@@ -129,8 +133,8 @@ impl Stream {
         self.log.is_empty()
     }
 
-    fn find_group_position(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
-        self.groups.find(|group| group.name().cmp(name))
+    fn find_group_position(&self, name: &[u8]) -> Result<usize, usize> {
+        self.groups.binary_search_by(|group| group.name().cmp(name))
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
@@ -186,7 +190,9 @@ impl Stream {
     /// Removes a group, and returns it wrapped in an otherwise empty stream so that it can be freed lazily.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
         let group = self.groups.remove(self.find_group_position(name).ok()?)?;
-        Some(Stream { groups: SortedList::of(group), ..Stream::default() })
+        let mut removed = Stream::default();
+        removed.groups.push(group);
+        Some(removed)
     }
 
     /// Frees about `budget` entries, including pending ones, and returns whether more remain. The stream is unusable
@@ -211,7 +217,8 @@ impl Stream {
     pub fn heap_bytes(&self) -> usize {
         let group = |group: &Arc<Group>| 16 + size_of::<Group>() + group.heap_bytes();
         self.log.heap_bytes()
-            + self.groups.heap_bytes(group)
+            + self.groups.heap_bytes()
+            + self.groups.estimate_sum(group)
             + self.idempotency.as_deref().map_or(0, Idempotency::heap_bytes)
     }
 

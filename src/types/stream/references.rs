@@ -9,9 +9,15 @@ impl Stream {
         self.groups().any(|group| group.last_id < id || group.get_pending(id).is_some())
     }
 
-    /// Returns the highest ID that all consumer groups have read.
-    pub fn read_by_all(&self) -> Id {
-        self.groups().map(|group| group.last_id).min().unwrap_or(Id::MAX)
+    /// Returns the highest ID that all consumer groups have read, or `None` if that is below the first entry.
+    pub fn read_by_all(&mut self) -> Option<Id> {
+        let first_id = self.log.first_id();
+        if self.groups.get(self.slowest_group).is_some_and(|group| group.last_id < first_id) {
+            return None;
+        }
+        let (last_id, index) = self.groups().map(|group| group.last_id).zip(0..).min().unwrap_or((Id::MAX, 0));
+        self.slowest_group = index;
+        (last_id >= first_id).then_some(last_id)
     }
 }
 
