@@ -16,6 +16,7 @@ mod heap;
 mod page;
 mod pool;
 mod remote;
+pub(crate) mod sanitizer;
 
 use std::alloc::{self, Layout};
 use std::ptr::NonNull;
@@ -24,10 +25,13 @@ use classes::Class;
 
 use super::{address_space, memory};
 
-/// Returns the class of a block, or `None` if it comes from the global allocator. Sanitizers see only those blocks.
+/// Whether a checker runs that sees only the blocks of the global allocator.
+const IS_BYPASSED: bool = cfg!(any(miri, all(feature = "system-allocator", not(feature = "address-sanitizer"))));
+
+/// Returns the class of a block, or `None` if it comes from the global allocator.
 #[inline]
 fn class_of(bytes: usize) -> Option<Class> {
-    if cfg!(any(feature = "system-allocator", miri)) || address_space::is_limited() { None } else { Class::of(bytes) }
+    if IS_BYPASSED || address_space::is_limited() { None } else { Class::of(bytes) }
 }
 
 /// Returns whether a block of `bytes` is in a page of this allocator.
@@ -56,7 +60,9 @@ pub(crate) fn allocate(bytes: usize) -> NonNull<u8> {
             .unwrap_or_else(|| alloc::handle_alloc_error(layout(bytes)));
     };
     memory::adjust(class.block_bytes.into());
-    heap::allocate(class)
+    let block = heap::allocate(sanitizer::with_gap(class));
+    sanitizer::resize(block.as_ptr(), 0, bytes);
+    block
 }
 
 /// # Safety
@@ -67,7 +73,9 @@ pub(crate) unsafe fn free(block: NonNull<u8>, bytes: usize) {
     unsafe {
         let Some(class) = class_of(bytes) else { return alloc::dealloc(block.as_ptr(), layout(bytes)) };
         memory::adjust(-i64::from(class.block_bytes));
-        heap::free(block);
+        if let Some(block) = sanitizer::quarantine(block, bytes) {
+            heap::free(block);
+        }
     }
 }
 
@@ -82,7 +90,10 @@ pub(crate) unsafe fn resize(block: NonNull<u8>, old: usize, new: usize) -> NonNu
         match (class_of(old), class_of(new)) {
             (None, None) => NonNull::new(alloc::realloc(block.as_ptr(), layout(old), layout(new).size()))
                 .unwrap_or_else(|| alloc::handle_alloc_error(layout(new))),
-            (from, to) if from == to => block,
+            (from, to) if from == to => {
+                sanitizer::resize(block.as_ptr(), old, new);
+                block
+            }
             _ => move_block(block, old, new),
         }
     }
@@ -117,6 +128,7 @@ pub(super) unsafe fn move_block(block: NonNull<u8>, old: usize, new: usize) -> N
 /// Hands the calling thread's empty pages to the pool, including those that other threads have emptied. A thread that
 /// allocates must call this from time to time.
 pub(crate) fn collect() {
+    sanitizer::end_quarantine();
     heap::collect();
 }
 
@@ -130,5 +142,5 @@ pub(super) fn release() {
     pool::release();
 }
 
-#[cfg(all(test, not(any(feature = "system-allocator", miri))))]
+#[cfg(all(test, not(miri), any(not(feature = "system-allocator"), feature = "address-sanitizer")))]
 mod tests;

@@ -13,6 +13,7 @@ use super::classes::Class;
 use super::heap::Heap;
 use super::pool::{self, PAGE_BYTES};
 use super::remote::RemoteFrees;
+use super::sanitizer::{self, with_link};
 use crate::base::memory::sparse_percent;
 use crate::base::prefetch;
 
@@ -47,6 +48,7 @@ impl Page {
         self.class.set(class);
         self.free.set(END);
         self.fresh.set(0);
+        sanitizer::resize(self.block(0).cast(), PAGE_BYTES, 0);
     }
 
     /// Returns the owner of a page that has a block in use.
@@ -98,7 +100,7 @@ impl Page {
         let offset = match self.free.get() {
             END => self.fresh.replace(self.fresh.get().wrapping_add(self.class().block_bytes)),
             // SAFETY: the block is free, so it holds a link.
-            first => self.free.replace(unsafe { self.block(first).read() }),
+            first => self.free.replace(with_link(self.block(first), |link| unsafe { link.read() })),
         };
         // SAFETY: no region starts at address 0.
         unsafe { NonNull::new_unchecked(self.block(offset).cast()) }
@@ -123,7 +125,7 @@ impl Page {
     pub(super) unsafe fn push(&self, block: NonNull<u8>) {
         self.used.store(self.used() - 1, Ordering::Relaxed);
         // SAFETY: the caller no longer uses the block.
-        unsafe { block.cast::<u16>().write(self.free.replace(offset_of(block))) };
+        with_link(block.as_ptr().cast(), |link| unsafe { link.write(self.free.replace(offset_of(block))) });
     }
 
     /// Frees a block from any thread. Returns whether it is the first since [`Page::collect_remote`]. The caller must
@@ -133,7 +135,7 @@ impl Page {
     /// The caller gives up `block`, which is in this page.
     pub(super) unsafe fn push_remote(&self, block: NonNull<u8>) -> bool {
         // SAFETY: the block is the caller's until it is in the list.
-        self.remote.push(offset_of(block), |next| unsafe { block.cast::<u16>().write(next) })
+        self.remote.push(offset_of(block), |next| with_link(block.as_ptr().cast(), |link| unsafe { link.write(next) }))
     }
 
     /// Makes the blocks that other threads have freed available again.
@@ -144,7 +146,7 @@ impl Page {
         let list = self.remote.take();
         self.used.store(self.used() - list.len, Ordering::Relaxed);
         // SAFETY: the notification means that the list has a last block, and `take` made it the caller's.
-        unsafe { self.block(list.last).write(self.free.replace(list.first)) };
+        with_link(self.block(list.last), |link| unsafe { link.write(self.free.replace(list.first)) });
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use crossbeam_queue::SegQueue;
 
 use super::page::Page;
+use super::sanitizer;
 use crate::base::memory;
 use crate::base::sys::{self, PageAdvice};
 
@@ -76,8 +77,12 @@ fn grow() {
         return;
     }
     if extent.unused.is_empty() {
-        let Ok(start) = sys::map_aligned(REGION_BYTES) else { handle_alloc_error(Layout::new::<[u8; REGION_BYTES]>()) };
+        let Ok(start) = sys::map_aligned(REGION_BYTES) else {
+            sys::fatal::note_failed_allocation(REGION_BYTES);
+            handle_alloc_error(Layout::new::<[u8; REGION_BYTES]>())
+        };
         extent.unused = start..start + REGION_BYTES;
+        sanitizer::add_region(&extent.unused);
         sys::advise(extent.unused.clone(), PageAdvice::Small);
     }
     let added = extent.unused.start..extent.unused.start + GROWTH_BYTES;

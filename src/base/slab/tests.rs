@@ -70,6 +70,7 @@ fn a_page_holds_at_least_as_many_blocks_as_one_of_the_global_allocator() {
 }
 
 #[test]
+#[cfg_attr(feature = "address-sanitizer", ignore = "gaps and the quarantine take more pages")]
 fn relocation_packs_the_survivors_whichever_thread_freed_the_rest() {
     const BYTES: usize = 500;
     for is_remote in [false, true] {
@@ -89,6 +90,7 @@ fn relocation_packs_the_survivors_whichever_thread_freed_the_rest() {
 }
 
 #[test]
+#[cfg_attr(feature = "address-sanitizer", ignore = "gaps and the quarantine take more pages")]
 fn blocks_that_another_thread_frees_are_used_again() {
     let (sender, receiver) = mpsc::sync_channel::<Vec<Block>>(1);
     let consumer = thread::spawn(move || receiver.into_iter().for_each(drop));
