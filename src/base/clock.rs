@@ -113,26 +113,30 @@ fn nanoseconds_per_tick() -> f64 {
 /// The duration of one tick in nanoseconds, for converting tick counts to time. Create one per executor in advance,
 /// because the first measurement calibrates the counter.
 #[derive(Clone, Copy)]
-pub struct TickRate(f64);
+pub struct TickRate(u64);
 
 impl TickRate {
+    /// The rate is a fixed-point number, because converting to and from `f64` would cost each command 20 instructions.
+    const FRACTION_BITS: u32 = 32;
+    const ONE: u64 = 1 << Self::FRACTION_BITS;
+
     pub fn measure() -> TickRate {
         #[cfg(test)]
         if simulated::read().is_some() {
-            return TickRate(1.0);
+            return TickRate(Self::ONE);
         }
-        TickRate(nanoseconds_per_tick())
+        TickRate((nanoseconds_per_tick() * Self::ONE as f64) as u64)
     }
 
     /// Converts nanoseconds to ticks.
     pub fn ticks(self, nanoseconds: u64) -> u64 {
-        (nanoseconds as f64 / self.0) as u64
+        (nanoseconds as f64 * Self::ONE as f64 / self.0 as f64) as u64
     }
 
     /// Returns the nanoseconds between two readings, or 0 if the counter went backwards (the thread changed CPUs).
     #[inline]
     pub fn nanoseconds(self, from: u64, to: u64) -> u64 {
-        (to.saturating_sub(from) as f64 * self.0) as u64
+        ((u128::from(to.saturating_sub(from)) * u128::from(self.0)) >> Self::FRACTION_BITS) as u64
     }
 }
 

@@ -63,7 +63,8 @@ impl Transit {
     #[inline]
     pub(crate) fn cover<const N: usize>(&mut self, capacities: [usize; N]) {
         if capacities.iter().sum::<usize>() != self.capacity {
-            self.recount(&capacities);
+            // The copy keeps the array out of memory in the usual case.
+            self.recount(&{ capacities });
         }
     }
 

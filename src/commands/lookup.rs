@@ -154,8 +154,13 @@ impl Commands {
     pub fn find(&self, name: &[u8]) -> Option<CommandId> {
         match FoldedName::new(name) {
             Some(folded) => self.index.find(folded),
-            None => self.names.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, id)| *id),
+            None => self.find_long(name),
         }
+    }
+
+    #[inline(never)]
+    fn find_long(&self, name: &[u8]) -> Option<CommandId> {
+        self.names.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, id)| *id)
     }
 
     /// Finds a command or subcommand by full name (`get`, `client|list`), ignoring case.
@@ -202,7 +207,7 @@ impl Commands {
 
     /// Checks the argument count of a command found by [`Commands::lookup`]. Returns the same result as
     /// [`Commands::resolve`].
-    #[inline]
+    #[inline(always)]
     pub fn check(&self, id: CommandId, args: &Args<'_>) -> Result<(CommandId, &'static Command), Error> {
         let command = self.get(id);
         if command.accepts(args) { Ok((id, command)) } else { Err(Error::arity(self.full_name(id))) }
@@ -216,6 +221,11 @@ impl Commands {
         if args.len() == 1 || self.get(top).subcommands.is_empty() {
             return Some(top);
         }
+        self.lookup_subcommand(top, args)
+    }
+
+    #[inline(never)]
+    fn lookup_subcommand(&self, top: CommandId, args: &Args<'_>) -> Option<CommandId> {
         // DEBUG also accepts subcommands that have no table entry.
         let own = self.get(top).flags.has(Flags::SYSCMD).then_some(top);
         self.find_subcommand(top, args.get(1)).or(own)
@@ -300,7 +310,7 @@ fn unknown_subcommand(args: &Args<'_>) -> Error {
 }
 
 /// A lower-case name of 1 to 16 bytes, packed into integers for fast comparison. `head` holds its first bytes and
-/// `tail` its last bytes; the two may overlap.
+/// `tail` its last bytes; the two may overlap. A name of less than eight bytes is all in `head`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FoldedName {
     head: u64,
@@ -317,14 +327,13 @@ impl FoldedName {
             return None;
         }
         let (head, tail) = if let (Some(head), Some(tail)) = (name.first_chunk::<8>(), name.last_chunk::<8>()) {
-            (u64::from_le_bytes(*head), u64::from_le_bytes(*tail))
+            (u64::from_le_bytes(*head), lower_case(u64::from_le_bytes(*tail)))
         } else if let (Some(head), Some(tail)) = (name.first_chunk::<4>(), name.last_chunk::<4>()) {
-            (u32::from_le_bytes(*head) as u64, u32::from_le_bytes(*tail) as u64)
+            (u64::from(u32::from_le_bytes(*head)) | u64::from(u32::from_le_bytes(*tail)) << 32, 0)
         } else {
-            let (first, last) = (name.first()?, name.last()?);
-            (u64::from_le_bytes([*first, name[name.len() / 2], 0, 0, 0, 0, 0, 0]), *last as u64)
+            (u64::from_le_bytes([*name.first()?, name[name.len() / 2], *name.last()?, 0, 0, 0, 0, 0]), 0)
         };
-        Some(FoldedName { head: lower_case(head), tail: lower_case(tail), len: name.len() as u32 })
+        Some(FoldedName { head: lower_case(head), tail, len: name.len() as u32 })
     }
 
     #[inline]

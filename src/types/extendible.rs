@@ -51,10 +51,10 @@ pub(crate) fn should_shrink(len: usize, capacity: usize) -> bool {
 #[cfg(target_arch = "x86_64")]
 #[inline]
 pub(crate) fn matches(fingerprints: &[u8; STEP], wanted: u8) -> u32 {
-    use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_movemask_epi8, _mm_set_epi64x, _mm_set1_epi8};
-    let word = |at: usize| fingerprints[at..].first_chunk::<8>().map_or(0, |bytes| i64::from_le_bytes(*bytes));
-    // SAFETY: SSE2 is part of x86-64.
-    unsafe { _mm_movemask_epi8(_mm_cmpeq_epi8(_mm_set_epi64x(word(8), word(0)), _mm_set1_epi8(wanted as i8))) as u32 }
+    use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_loadu_si128, _mm_movemask_epi8, _mm_set1_epi8};
+    let at = fingerprints.as_ptr().cast();
+    // SAFETY: SSE2 is part of x86-64, and the load reads the array's 16 bytes at any alignment.
+    unsafe { _mm_movemask_epi8(_mm_cmpeq_epi8(_mm_loadu_si128(at), _mm_set1_epi8(wanted as i8))) as u32 }
 }
 
 #[cfg(not(target_arch = "x86_64"))]

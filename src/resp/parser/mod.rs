@@ -179,7 +179,7 @@ pub struct Parser {
 impl Parser {
     /// Continues parsing the command that starts at `input[0]`. After an error, call [`Self::reset`] before reusing the
     /// parser.
-    #[inline]
+    #[inline(always)]
     pub fn parse(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
         match self.stage {
             Stage::Start => {}
@@ -187,6 +187,8 @@ impl Parser {
             Stage::Done => self.reset(),
         }
         match input.first() {
+            Some(b'*') if self.parse_whole_command(input, limits) => Ok(Parsed::Command { consumed: self.pos }),
+            Some(b'*') if self.stage == Stage::Length => self.parse_arguments(input, limits),
             Some(b'*') => self.parse_multibulk(input, limits),
             Some(_) => self.parse_inline(input, limits),
             None => Ok(Parsed::Incomplete),
@@ -207,13 +209,21 @@ impl Parser {
     }
 
     /// Prepares for the next command. Keeps the capacity that ordinary commands need.
-    #[inline]
+    #[inline(always)]
     pub fn reset(&mut self) {
         self.stage = Stage::Start;
         self.pos = 0;
         self.searched = 0;
         self.remaining = 0;
         self.spans.clear();
+        if self.in_scratch | self.large.is_some() | !self.bigs.is_empty() | (self.spans.capacity() > MAX_RETAINED_SPANS)
+        {
+            self.release_buffers();
+        }
+    }
+
+    #[inline(never)]
+    fn release_buffers(&mut self) {
         self.spans.shrink_to(MAX_RETAINED_SPANS);
         self.transit.cover([capacity_of(&self.spans)]);
         self.bigs.clear();
@@ -251,16 +261,27 @@ impl Parser {
         self.large.as_ref().map_or(0, LargeBulk::received)
     }
 
+    /// The fast path: parses a plain count and the arguments that [`Self::parse_whole_arguments`] takes. Returns whether
+    /// that completes the command.
+    #[inline(never)]
+    fn parse_whole_command(&mut self, input: &[u8], limits: &Limits) -> bool {
+        let Some((count @ 1.., rest)) = parse_short_length_line(input, b'*') else { return false };
+        if count as i64 > limits.max_multibulk || !limits.authenticated || input.len() > MAX_INPUT_BYTES {
+            return false;
+        }
+        self.searched = 0;
+        self.parse_whole_arguments(input, rest, count, limits);
+        self.stage = if self.remaining == 0 { Stage::Done } else { Stage::Length };
+        self.transit.cover([capacity_of(&self.spans)]);
+        self.remaining == 0
+    }
+
     fn parse_multibulk(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
-        let (count, next) = match parse_short_length_line(input, 0, b'*') {
-            Some((count, next)) => (count as i64, next),
-            None => {
-                let Some(end) = self.find_cr(input, limits, ProtocolError::TooBigMultibulkCount)? else {
-                    return Ok(Parsed::Incomplete);
-                };
-                (parse_i64(&input[1..end]).ok_or(ProtocolError::InvalidMultibulkLength)?, end + 2)
-            }
+        let Some(end) = self.find_cr(input, limits, ProtocolError::TooBigMultibulkCount)? else {
+            return Ok(Parsed::Incomplete);
         };
+        let count = parse_i64(&input[1..end]).ok_or(ProtocolError::InvalidMultibulkLength)?;
+        let next = end + 2;
         if count > limits.max_multibulk {
             return Err(ProtocolError::InvalidMultibulkLength);
         }
@@ -285,8 +306,8 @@ impl Parser {
             return Err(ProtocolError::TooBigCommand);
         }
         loop {
-            if self.stage == Stage::Length {
-                self.parse_whole_arguments(input, limits);
+            if self.stage == Stage::Length && self.searched == 0 {
+                self.parse_whole_arguments(input, &input[self.pos..], self.remaining, limits);
             }
             self.transit.cover([capacity_of(&self.spans)]);
             if self.remaining == 0 {
@@ -306,23 +327,22 @@ impl Parser {
         Ok(Parsed::Command { consumed: self.pos })
     }
 
-    /// The fast path: consumes arguments while each is small, has fully arrived, and has a plain `$<digits>` length
-    /// line.
-    #[inline]
-    fn parse_whole_arguments(&mut self, input: &[u8], limits: &Limits) {
+    /// Consumes up to `remaining` arguments from `rest`, the unparsed end of `input`, while each is small, has fully
+    /// arrived, and has a plain `$<digits>` length line.
+    #[inline(always)]
+    fn parse_whole_arguments(&mut self, input: &[u8], mut rest: &[u8], mut remaining: usize, limits: &Limits) {
         let max_len = limits.max_bulk_bytes.min(UNAUTHENTICATED_MAX_BULK_BYTES) as usize;
-        let mut pos = self.pos;
-        while self.remaining > 0 {
-            let Some((len, start)) = parse_short_length_line(input, pos, b'$') else { break };
-            if len > max_len || input.len() - start < len + 2 {
-                break;
-            }
-            self.spans.push(Span::inline(start, len));
-            self.remaining -= 1;
-            self.searched = 0;
-            pos = start + len + 2;
+        while remaining > 0
+            && let Some((len, payload)) = parse_short_length_line(rest, b'$')
+            && len <= max_len
+            && let Some(next) = payload.get(len + 2..)
+        {
+            self.spans.push(Span::inline(input.len() - payload.len(), len));
+            remaining -= 1;
+            rest = next;
         }
-        self.pos = pos;
+        self.remaining = remaining;
+        self.pos = input.len() - rest.len();
     }
 
     fn parse_length(&mut self, input: &[u8], limits: &Limits) -> Result<Option<Parsed>, ProtocolError> {
@@ -430,28 +450,25 @@ impl Parser {
     }
 }
 
-/// Parses `<marker><one to seven digits>\r` and the byte after it. Returns the number and the next offset. Returns
+/// Parses `<marker><one to seven digits>\r` and the byte after it. Returns the number and the remaining input. Returns
 /// `None` for any other input, which then takes the slow path.
 #[inline(always)]
-fn parse_short_length_line(input: &[u8], pos: usize, marker: u8) -> Option<(usize, usize)> {
-    const MAX_DIGITS: usize = 7;
-    let line = input.get(pos..)?;
-    if *line.first()? != marker {
+fn parse_short_length_line(input: &[u8], marker: u8) -> Option<(usize, &[u8])> {
+    const MAX_VALUE: usize = 9_999_999;
+    let [first, digit @ b'0'..=b'9', _, _, ..] = input else { return None };
+    if *first != marker {
         return None;
     }
-    let mut value = 0;
-    let mut at = 1;
+    let mut value = usize::from(digit - b'0');
+    let mut rest = &input[2..];
     loop {
-        let byte = *line.get(at)?;
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            let plain = byte == b'\r' && at > 1 && at + 1 < line.len() && (line[1] != b'0' || at == 2);
-            return plain.then_some((value, pos + at + 2));
+        match rest {
+            [b'\r', _, after @ ..] => return Some((value, after)),
+            [digit @ b'0'..=b'9', _, _, ..] if (1..=MAX_VALUE / 10).contains(&value) => {
+                value = value * 10 + usize::from(digit - b'0');
+                rest = &rest[1..];
+            }
+            _ => return None,
         }
-        if at > MAX_DIGITS {
-            return None;
-        }
-        value = value * 10 + usize::from(digit);
-        at += 1;
     }
 }
