@@ -4,6 +4,7 @@
 //! `src/README.md` describes the layers and where to find what.
 
 #![deny(unsafe_code)]
+#![cfg_attr(fuzzing, allow(dead_code, unused_imports))]
 
 pub mod acl;
 mod admin;
@@ -13,10 +14,14 @@ mod cluster;
 pub mod commands;
 pub mod config;
 pub mod control;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod group;
 pub mod journal;
 pub mod keyspace;
 mod net;
+// Without this root, the instrumented build leaves out the code that no fuzz target calls.
+#[cfg(not(fuzzing))]
 pub mod node;
 pub mod observe;
 pub mod persistence;

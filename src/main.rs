@@ -18,7 +18,7 @@ static FIT_TO_LIMIT: unsafe extern "C" fn() = basalt::base::address_space::fit_t
 fn main() -> ExitCode {
     basalt::base::huge_pages::disable_at_startup();
     // Abort on panic, whatever the build's panic strategy. If one shard died, the others would wait for its replies
-    // forever.
+    // forever. Once the log is open, `observe/crash.rs` replaces this hook.
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panicked| {
         report(panicked);

@@ -6,4 +6,6 @@ cd "$(dirname "$0")/../.."
 [ $# -gt 0 ] || set -- --profile dist
 rm -rf target/notices
 deploy/notices.sh target/notices
-exec cargo deb --locked "$@"
+# A crash report takes its function names from the symbol table, so only the debug information is removed.
+export CARGO_PROFILE_DIST_STRIP=debuginfo
+exec cargo deb --locked --no-strip "$@"

@@ -16,6 +16,13 @@ pub struct Change {
     pub removed: Vec<String>,
 }
 
+impl Change {
+    /// Iterates over the names of the users that are set or deleted.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.set.iter().map(User::name).chain(self.removed.iter().map(String::as_str))
+    }
+}
+
 #[derive(Clone)]
 pub struct Users(BTreeMap<String, Rc<User>>);
 
@@ -31,6 +38,15 @@ impl Users {
             self.0.remove(name);
         }
         self.0.extend(change.set.iter().map(|user| (user.name().to_owned(), Rc::new(user.clone()))));
+    }
+
+    /// Returns the table before and after a change, each with only the default user and the users that the change names.
+    pub(crate) fn preview(&self, change: &Change) -> (Users, Users) {
+        let named = change.names().chain([DEFAULT_USER]).filter_map(|name| self.0.get_key_value(name));
+        let old = Users(named.map(|(name, user)| (name.clone(), user.clone())).collect());
+        let mut new = old.clone();
+        new.apply(change);
+        (old, new)
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&Rc<User>> {

@@ -5,7 +5,7 @@
 //! the tools except answering commands.
 
 mod arguments;
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod client;
 mod cluster_nodes;
 mod console;

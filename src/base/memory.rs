@@ -22,7 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use mimalloc::MiMalloc;
 
 use super::resident::Meter;
-use super::{slab, sys};
+use super::slab;
+use super::sys::{self, fatal};
 
 /// The number of threads that get their own allocation counter. Further threads share one extra counter. A node has one
 /// thread per executor and a few more.
@@ -204,10 +205,11 @@ unsafe impl GlobalAlloc for Counting {
             // SAFETY: the caller guarantees that the new size is valid with this alignment, and the old block has more.
             return unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(new_size, layout.align()));
-                if !moved.is_null() {
-                    block.copy_to_nonoverlapping(moved, new_size);
-                    self.dealloc(block, layout);
+                if moved.is_null() {
+                    return after_failed_resize(block, layout.size(), new_size);
                 }
+                block.copy_to_nonoverlapping(moved, new_size);
+                self.dealloc(block, layout);
                 moved
             };
         }
@@ -222,16 +224,31 @@ unsafe impl GlobalAlloc for Counting {
                 MiMalloc.realloc(block, layout, new_size)
             }
         };
-        if !moved.is_null() {
-            adjust(good_size(new_size) as i64 - good_size(layout.size()) as i64);
+        if moved.is_null() {
+            return after_failed_resize(block, layout.size(), new_size);
         }
+        adjust(good_size(new_size) as i64 - good_size(layout.size()) as i64);
         moved
     }
 }
 
+/// Returns the result of a `realloc` that has found no memory. A block that should shrink stays as it is, because
+/// giving memory back must not end the process. Neither allocator needs a block's size to free it.
+#[cold]
+fn after_failed_resize(block: *mut u8, old_bytes: usize, new_bytes: usize) -> *mut u8 {
+    if new_bytes > old_bytes {
+        fatal::note_failed_allocation(new_bytes);
+        return std::ptr::null_mut();
+    }
+    adjust(good_size(new_bytes) as i64 - good_size(old_bytes) as i64);
+    block
+}
+
 #[inline]
 fn count_allocation(block: *mut u8, layout: Layout) -> *mut u8 {
-    if !block.is_null() {
+    if block.is_null() {
+        fatal::note_failed_allocation(layout.size());
+    } else {
         adjust(good_size(layout.size()) as i64);
     }
     block
@@ -537,6 +554,16 @@ pub mod tests {
 
     #[global_allocator]
     static GLOBAL: Counting = Counting;
+
+    #[test]
+    fn only_a_growing_resize_can_fail() {
+        let block = std::ptr::dangling_mut();
+        let before = thread_bytes();
+        assert!(after_failed_resize(block, 1024, 2048).is_null());
+        assert_eq!(after_failed_resize(block, 1024, 256), block);
+        assert_eq!(thread_bytes(), before - 768);
+        adjust(768);
+    }
 
     #[test]
     fn size_classes_match_mimalloc() {

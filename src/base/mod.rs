@@ -26,6 +26,7 @@ pub(crate) mod secret;
 pub(crate) mod simd;
 #[expect(unsafe_code)]
 pub(crate) mod slab;
+pub(crate) mod stack_text;
 pub(crate) mod swarm;
 pub(crate) mod sync;
 #[expect(unsafe_code)]

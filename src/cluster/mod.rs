@@ -30,8 +30,8 @@ mod nodes_conf;
 mod ownership;
 
 mod receive;
-#[cfg(test)]
-mod simulator;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod simulator;
 mod slot_commands;
 mod table;
 mod views;

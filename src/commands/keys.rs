@@ -288,7 +288,7 @@ mod tests {
 
     fn indices(spec: KeySpec, line: &str) -> Result<Vec<usize>, InvalidKeys> {
         let specs: &'static [KeySpec] = Box::leak(Box::new([spec]));
-        let command = Command::new("test", -1, Group::Generic, Handler::Server(Server::Ping)).keys(specs);
+        let command = Command::new("test", -3, Group::Generic, Handler::Server(Server::Ping)).keys(specs);
         let mut called = Vec::new();
         let args = args_from_line(line);
         for_each_key(&command, &args.args(), |i| called.push(i))?;

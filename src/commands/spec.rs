@@ -88,7 +88,14 @@ impl Command {
         self
     }
 
+    /// Sets the key specifications. Routing reads their fixed positions unchecked, so the table does not compile unless
+    /// the arity covers them.
     pub const fn keys(mut self, keys: &'static [KeySpec]) -> Command {
+        let mut i = 0;
+        while i < keys.len() {
+            assert!(keys[i].min_arg_count() <= self.arity.unsigned_abs(), "the arity admits a call without its keys");
+            i += 1;
+        }
         self.keys = keys;
         self
     }
@@ -123,9 +130,14 @@ impl Command {
     /// Redis's arity for these commands, so that any other extra argument fails as in Redis.
     #[inline]
     pub(crate) fn accepts(&self, args: &Args<'_>) -> bool {
+        self.accepts_arg_count(args.len()) || self.has_added_option(args)
+    }
+
+    #[cold]
+    fn has_added_option(&self, args: &Args<'_>) -> bool {
         const ADDED_OPTIONS: [(&str, &str); 2] = [("move", "replace"), ("sismember", "xx")];
         let is_added = |(name, option): &(&str, &str)| self.name == *name && args.len() == 4 && args.is(3, option);
-        self.accepts_arg_count(args.len()) || ADDED_OPTIONS.iter().any(is_added)
+        ADDED_OPTIONS.iter().any(is_added)
     }
 
     /// Returns all ACL categories: the explicit ones and those derived from flags and group.
@@ -552,6 +564,20 @@ impl KeySpec {
     pub const fn found_by(mut self, parser: KeyParser) -> KeySpec {
         self.parser = Some(parser);
         self
+    }
+
+    /// Returns how many arguments a call needs to reach the keys, or the key count, at a fixed position.
+    const fn min_arg_count(&self) -> u16 {
+        let BeginSearch::Index(index) = self.begin else { return 0 };
+        let from_index = match self.find {
+            // An open-ended range may be empty, unless it holds the command's first key.
+            FindKeys::Range { last: -1, .. } if index > 1 || self.access.has(KeyAccess::NOT_KEY) => 0,
+            FindKeys::Range { last: last @ ..0, .. } => last.unsigned_abs(),
+            FindKeys::Range { last, .. } => last.unsigned_abs() + 1,
+            FindKeys::Counted { count, .. } => count + 1,
+            FindKeys::Unknown => 0,
+        };
+        index as u16 + from_index as u16
     }
 
     pub const fn notes(mut self, notes: &'static str) -> KeySpec {

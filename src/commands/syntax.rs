@@ -592,7 +592,7 @@ mod tests {
     }
 
     fn line(syntax: &'static str) -> String {
-        let command = Command::new("test", -1, Group::Generic, Handler::Server(Server::Ping))
+        let command = Command::new("test", -2, Group::Generic, Handler::Server(Server::Ping))
             .syntax(syntax)
             .keys(const { &[KeySpec::one(1, KeyAccess::RO)] });
         show_all(&arguments(&command))

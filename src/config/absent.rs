@@ -123,7 +123,7 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["jemalloc-bg-thread"], YES_NO, "yes", Runtime, Memory, "No effect: Basalt does not use jemalloc."),
     kept(&["disable-thp"], YES_NO, "yes", Start, Memory, "No effect: Basalt does not fork for snapshots, so huge pages cause no copy-on-write cost."),
 
-    kept(&["crash-log-enabled"], YES_NO, "yes", Runtime, Observability, "No effect: a panic is always reported."),
+    kept(&["crash-log-enabled"], YES_NO, "yes", Runtime, Observability, "No effect: a crash is always reported."),
     kept(&["crash-memcheck-enabled"], YES_NO, "yes", Runtime, Observability, "No effect: memory is not tested after a crash."),
     kept(&["ignore-warnings"], TEXT, "", Runtime, Observability, "No effect: no warning stops the start."),
     kept(&["enable-debug-assert"], YES_NO, "no", Start, Observability, "No effect: assertions are chosen when the program is built."),

@@ -26,6 +26,8 @@ pub mod document;
 mod error;
 mod events;
 mod fields;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_entries;
 mod get_set;
 mod group;
 mod memory;

@@ -238,7 +238,7 @@ impl Reader {
         self.lines(origin, &lines, depth)
     }
 
-    fn lines(&mut self, origin: &Origin, lines: &[Vec<u8>], depth: usize) -> Result<(), ConfigError> {
+    pub(super) fn lines(&mut self, origin: &Origin, lines: &[Vec<u8>], depth: usize) -> Result<(), ConfigError> {
         for (line, number) in lines.iter().map(|line| line.trim_ascii()).zip(1..) {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
@@ -451,7 +451,7 @@ fn most_similar_directive(name: &str) -> Option<&'static Directive> {
     (distance <= MAX_SUGGESTION_DISTANCE).then_some(directive)
 }
 
-/// Levenshtein distance, in bytes.
+/// Levenshtein distance, in bytes. It stops counting above [`MAX_SUGGESTION_DISTANCE`], because `a` may be a whole file.
 pub(super) fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, left) in a.bytes().enumerate() {
@@ -462,6 +462,9 @@ pub(super) fn edit_distance(a: &str, b: &str) -> usize {
             diagonal = row[j + 1];
             row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
         }
+        if row.iter().all(|distance| *distance > MAX_SUGGESTION_DISTANCE) {
+            break;
+        }
     }
-    row[b.len()]
+    row[b.len()].min(MAX_SUGGESTION_DISTANCE + 1)
 }

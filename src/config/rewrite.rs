@@ -87,7 +87,7 @@ enum Line {
 }
 
 /// Returns the new content for a file with the lines `old`. `sentinel` holds a Sentinel's directives.
-fn rewrite_file_content(config: &Config, old: &[Vec<u8>], sentinel: &[String]) -> Vec<u8> {
+pub(super) fn rewrite_file_content(config: &Config, old: &[Vec<u8>], sentinel: &[String]) -> Vec<u8> {
     let inherited = IncludedSettings::of(old, config);
     let lines = classify_lines(old, config, inherited.as_ref());
     let unconfigured = Reader::preview(config, &[]).map_or_else(|_| Config::default(), |(config, _)| config);

@@ -686,3 +686,9 @@ fn the_documented_file_has_every_directive_and_loads() {
         assert_eq!(get(&read_file(&path), &["*"]), defaults);
     }
 }
+
+#[test]
+fn a_long_word_is_compared_with_a_directive_only_until_it_is_too_different() {
+    let distance = |length| super::parse::edit_distance(&format!("port{}", "x".repeat(length)), "port");
+    assert_eq!([1, 2, 1 << 20].map(distance), [1, 2, distance(10)]);
+}

@@ -25,6 +25,8 @@ pub mod cluster;
 mod collector;
 mod cut;
 mod flow;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_entries;
 pub mod group;
 pub(crate) mod persistence;
 pub mod replication;

@@ -92,6 +92,7 @@ impl Group {
             health: self.health(),
             profile: self.settings.is_in_cluster.then(|| self.profile.clone()),
             request: self.requested_assignment().cloned(),
+            users_digest: self.data.users_digest,
             takes_sessions: true,
         }
     }

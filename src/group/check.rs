@@ -104,7 +104,7 @@ impl Group {
             probing: self.check.probing.keys().filter(|_| is_awaited).cloned().collect(),
             refused_by: self.check.refusals.keys().cloned().collect(),
             clock_origin_ms: self.data.clock_origin_ms,
-            users: self.data.users_digest,
+            users: 0,
             settings: self.settings.digests.clone(),
         }
     }

@@ -107,6 +107,8 @@ pub(crate) struct Beacon {
     pub request: Option<Arc<Assignment>>,
     /// Whether the sender knows `REPLCONF group-session`.
     pub takes_sessions: bool,
+    /// See [`Data::users_digest`](super::Data::users_digest).
+    pub users_digest: u16,
 }
 wire_struct!(Beacon {
     name,
@@ -136,7 +138,8 @@ wire_struct!(Beacon {
     health,
     profile,
     request,
-    takes_sessions
+    takes_sessions,
+    users_digest
 });
 
 /// A member's statements about its health. A member of an earlier version makes none, which gives the default.
@@ -153,7 +156,7 @@ pub(crate) struct Health {
     pub refused_by: Vec<String>,
     /// The Unix time at which the clock of the sender's beacons was 0.
     pub clock_origin_ms: Option<u64>,
-    /// See [`Data::users_digest`](super::Data::users_digest).
+    /// The digest of the users in releases up to 0.5.0. It is sent as 0, which they do not compare.
     pub users: u16,
     /// The result of [`digest_directives`](super::digest_directives).
     pub settings: String,

@@ -426,5 +426,5 @@ fn log_changes(old: &Record, new: &Record) {
 
 #[cfg(test)]
 mod model;
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub(crate) mod simulator;

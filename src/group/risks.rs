@@ -49,7 +49,7 @@ pub(crate) fn digest_directives(value: impl Fn(&str) -> String) -> String {
 impl Group {
     /// Adds a clause for each risk that concerns `member`.
     pub(super) fn add_risks(&self, member: &Member, clauses: &mut Vec<String>) {
-        let Some(Beacon { address, health, .. }) = self.beacon_of(member) else { return };
+        let Some(beacon @ Beacon { address, health, .. }) = self.beacon_of(member) else { return };
         for to in &health.refused_by {
             let reason = self.check.refusal(to).filter(|_| member.id == self.id);
             let reason = reason.map_or(String::new(), |reason| format!(": {}", reason.trim_end_matches('.')));
@@ -64,7 +64,7 @@ impl Group {
         if !names.is_empty() {
             clauses.push(format!("{address} has another {}", names.join(" and ")));
         }
-        if health.users != self.data.users_digest && health.users.min(self.data.users_digest) > 0 {
+        if beacon.users_digest != self.data.users_digest && beacon.users_digest.min(self.data.users_digest) > 0 {
             clauses.push(format!("{address} has other users or passwords"));
         }
         if self.settings.replicates_users && health.passed_check.is_none() {

@@ -118,7 +118,7 @@ fn version_of(line: &str) -> &'static str {
     if line.split(' ').any(|word| word == ASSIGNMENT) { CLUSTER_VERSION } else { VERSION }
 }
 
-fn checksum(line: &str) -> String {
+pub(super) fn checksum(line: &str) -> String {
     let mut digest = crc64fast::Digest::new();
     if version_of(line) != VERSION {
         digest.write(version_of(line).as_bytes());

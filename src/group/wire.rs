@@ -24,6 +24,11 @@ pub(crate) trait Wire: Sized {
     fn read(words: &mut Words<'_>) -> Option<Self>;
 }
 
+/// Reads a last field, or returns its default if an earlier version has left it out. Fails on a part of the field.
+pub(crate) fn read_unless_ended<T: Wire + Default>(words: &mut Words<'_>) -> Option<T> {
+    if words.clone().next().is_none() { Some(T::default()) } else { T::read(words) }
+}
+
 /// Implements [`Wire`] for a struct. A field after a semicolon gets its default if an earlier version has left it out.
 /// The field after `without` is neither written nor read.
 macro_rules! wire_struct {
@@ -46,22 +51,27 @@ macro_rules! wire_struct {
     };
 }
 
-/// Implements [`Wire`] for an enum with named fields. Each variant starts with its word.
+/// Implements [`Wire`] for an enum with named fields. Each variant starts with its word. A field after a semicolon gets
+/// its default if an earlier version has left it out.
 macro_rules! wire_enum {
-    ($name:ident { $($word:literal => $variant:ident { $($field:ident),* }),* $(,)? }) => {
+    ($name:ident { $($word:literal => $variant:ident { $($field:ident),* $(; $later:ident)? }),* $(,)? }) => {
         impl $crate::group::wire::Wire for $name {
             fn write(&self, out: &mut String) {
                 match self {
-                    $($name::$variant { $($field),* } => {
+                    $($name::$variant { $($field,)* $($later)? } => {
                         out.push_str(concat!($word, " "));
                         $($crate::group::wire::Wire::write($field, out);)*
+                        $($crate::group::wire::Wire::write($later, out);)?
                     })*
                 }
             }
 
             fn read(words: &mut $crate::group::wire::Words<'_>) -> Option<Self> {
                 match words.next()? {
-                    $($word => Some($name::$variant { $($field: $crate::group::wire::Wire::read(words)?),* }),)*
+                    $($word => Some($name::$variant {
+                        $($field: $crate::group::wire::Wire::read(words)?,)*
+                        $($later: $crate::group::wire::read_unless_ended(words)?)?
+                    }),)*
                     _ => None,
                 }
             }

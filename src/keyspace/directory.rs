@@ -146,7 +146,7 @@ impl Directory {
     }
 
     /// Returns the segment that covers `position`, which must be in `first..=last`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, position: u64) -> u32 {
         let mut child = self.root.children[self.root.index(position)];
         while child & DIRECTORY_BIT != 0 {

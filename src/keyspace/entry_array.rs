@@ -4,7 +4,7 @@
 //! class, which leaves about four spare entries on average.
 //!
 //! Invariants
-//! - The first `len` entries and fingerprints are initialised.
+//! - The first `len` entries and fingerprints are initialised. The bytes of the spare entries are too.
 //! - An array without capacity has no block.
 
 use std::fmt;
@@ -73,6 +73,17 @@ impl EntryArray {
     pub(super) fn fingerprints(&self) -> &[u8] {
         // SAFETY: the first `len` fingerprints are initialised.
         unsafe { slice::from_raw_parts(self.first_fingerprint(), self.len()) }
+    }
+
+    /// Returns bytes of the block that end with the fingerprints, or with the first [`MAX_SEGMENT_LEN`] of them. The
+    /// bytes before those mean nothing, but let a search have a fixed length. Returns `None` if the block is too short.
+    #[inline(always)]
+    pub(super) fn fingerprint_window(&self) -> Option<&[u8; MAX_SEGMENT_LEN]> {
+        let end = self.capacity() * size_of::<Entry>() + self.len().min(MAX_SEGMENT_LEN);
+        let start = end.checked_sub(MAX_SEGMENT_LEN)?;
+        // SAFETY: the block is initialised up to its last fingerprint. An entry is a pointer, which has no padding and
+        // cannot change while the array is borrowed.
+        Some(unsafe { self.block.cast::<u8>().add(start).cast().as_ref() })
     }
 
     #[inline]
@@ -148,6 +159,7 @@ impl EntryArray {
         // SAFETY: the new block is distinct and has room for `len` entries, which the old array then no longer owns.
         unsafe {
             new.block.copy_from_nonoverlapping(self.block, self.len());
+            new.block.add(self.len()).write_bytes(0, new.capacity() - self.len());
             new.first_fingerprint().copy_from_nonoverlapping(self.first_fingerprint(), self.len());
         }
         new.len = std::mem::take(&mut self.len);

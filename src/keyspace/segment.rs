@@ -76,6 +76,8 @@ fn fingerprint(tag: u16) -> u8 {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Candidates(u128);
 
+const _: () = assert!(MAX_SEGMENT_LEN < u128::BITS as usize);
+
 impl Iterator for Candidates {
     type Item = usize;
 
@@ -106,13 +108,13 @@ impl Segment {
     }
 
     /// Returns the index of the entry that holds `key`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, tag: u16, key: &[u8]) -> Option<usize> {
         self.find_by(tag, |entry| entry.key() == key)
     }
 
     /// Returns the index of the first entry that has this tag (14 bits of the key's hash) and satisfies `accept`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
         let mut is_wanted = |bucket: &usize| {
             let entry = &self.array.entries()[*bucket];
@@ -126,26 +128,27 @@ impl Segment {
     /// Compares all fingerprints, because stopping at the first match would mispredict a branch in most lookups.
     #[inline(always)]
     pub(super) fn candidates(&self, tag: u16) -> Candidates {
-        let (all, wanted) = (&self.array.fingerprints()[..self.len().min(MAX_SEGMENT_LEN)], fingerprint(tag));
-        let Some(last) = all.len().checked_sub(STEP) else {
-            return Candidates(all.iter().rev().fold(0, |bits, other| bits << 1 | u128::from(*other == wanted)));
-        };
-        let chunk_at = |at: usize| all[at..].first_chunk().map_or(0, |chunk| u128::from(matches(chunk, wanted)));
-        // A chunk that would pass the end is read from `last` instead. Its bits are wrong, and are masked out.
-        let mut bits = 0;
-        for first in (0..MAX_SEGMENT_LEN - STEP).step_by(STEP) {
-            bits |= chunk_at(first.min(last)) << first;
-        }
-        Candidates(bits & ((1 << last) - 1) | chunk_at(last) << last)
+        let wanted = fingerprint(tag);
+        let Some(window) = self.array.fingerprint_window() else { return self.candidates_among_few(wanted) };
+        let (chunks, _) = window.as_chunks::<STEP>();
+        let bits = chunks.iter().rev().fold(0, |bits, chunk| bits << STEP | u128::from(matches(chunk, wanted)));
+        Candidates(bits >> MAX_SEGMENT_LEN.saturating_sub(self.len()))
     }
 
-    /// Prefetches the array of fingerprints (one hash byte per entry), which a lookup searches first.
-    #[inline]
+    #[inline(never)]
+    fn candidates_among_few(&self, wanted: u8) -> Candidates {
+        let bits =
+            self.array.fingerprints().iter().rev().fold(0, |bits, other| bits << 1 | u32::from(*other == wanted));
+        Candidates(bits.into())
+    }
+
+    /// Prefetches the bytes that [`Segment::candidates`] searches.
+    #[inline(always)]
     pub(super) fn prefetch_fingerprints(&self) {
-        let last = self.len().saturating_sub(1);
-        [0, last / 2, last]
-            .into_iter()
-            .for_each(|at| prefetch::line(self.array.fingerprints().as_ptr().wrapping_add(at)));
+        let end = self.array.fingerprints().as_ptr_range().end;
+        for back in [MAX_SEGMENT_LEN, MAX_SEGMENT_LEN / 2, 1] {
+            prefetch::line(end.wrapping_sub(back));
+        }
     }
 
     /// Prefetches the pointers of the first and the last candidate. For one key in seven, the first is a different key.

@@ -16,9 +16,10 @@ const LONG_STRING_BYTES: usize = 256 << 10;
 pub enum UndoCost {
     /// A small value is copied.
     Small,
-    /// The write copies only the nodes on one path through a collection, which takes microseconds.
+    /// The write copies only the nodes on one path through a collection, which takes microseconds. A long
+    /// string is shared too, but the caller must not write to it in place.
     Collection,
-    /// A long string may be copied.
+    /// A long string is copied.
     Unbounded,
 }
 
@@ -32,6 +33,11 @@ pub struct BeforeImage {
 impl BeforeImage {
     pub fn slot(&self) -> u16 {
         self.hash.slot
+    }
+
+    pub(crate) fn has_long_string(&self) -> bool {
+        let value = self.entry.as_ref().map(Entry::value);
+        matches!(value, Some(Held::Warm(ValueRef::Str(StrRef::Shared(text)))) if text.len() >= LONG_STRING_BYTES)
     }
 }
 
@@ -70,9 +76,10 @@ impl Keyspace {
         let table = &mut self.tables[db];
         let Some(place) = table.find(hash, key) else { return Some(BeforeImage { db, hash, entry: None }) };
         let entry = table.entry_mut(place);
+        entry.share();
         let cost = match entry.value() {
             Held::Warm(ValueRef::Str(StrRef::Inline(text))) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            Held::Warm(ValueRef::Str(StrRef::Shared(text))) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
+            Held::Warm(ValueRef::Str(StrRef::Shared(text))) if text.len() >= LONG_STRING_BYTES => UndoCost::Collection,
             Held::Warm(ValueRef::Compressed(text)) if text.plain_len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
             Held::Warm(ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..)) => UndoCost::Small,
             Held::Cold(_) => UndoCost::Small,
@@ -81,11 +88,19 @@ impl Keyspace {
         (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
     }
 
+    /// Returns whether a write in place would have to copy a long string, because a before-image or a reply shares it.
+    pub(crate) fn shares_long_string(&self, db: usize, hash: KeyHash, key: &[u8]) -> bool {
+        let value = self.tables[db].find(hash, key).map(|place| self.tables[db].entry(place).value());
+        let Some(Held::Warm(ValueRef::Str(StrRef::Shared(text)))) = value else { return false };
+        text.len() >= LONG_STRING_BYTES && !text.is_unique()
+    }
+
     /// Restores a key from its before-image, without recording a change or an event.
     pub fn restore(&mut self, mut image: BeforeImage) {
         let (db, hash, entry) = (image.db, image.hash, image.entry.take());
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash) {
-            self.remove(db, place, hash);
+            // After a RENAME, the string may be one that another image has already restored.
+            self.remove(db, place, hash).unshare();
         }
         if let Some(mut entry) = entry {
             if let Held::Warm(ValueRef::Str(StrRef::Shared(text))) = entry.value() {

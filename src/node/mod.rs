@@ -34,7 +34,7 @@ use crate::control::persistence::{self as data, StartupFiles};
 use crate::control::{ControlExecutor, Opened};
 use crate::net::tls;
 use crate::observe::daemon::{self, ParentPipe, PidFile, Signals, Supervisor};
-use crate::observe::{logging, oom_score, process_title};
+use crate::observe::{crash, logging, oom_score, process_title};
 use crate::persistence::check;
 use crate::ports::OpenPorts;
 use crate::rdb::readers;
@@ -116,6 +116,11 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         logging::set_role(logging::Role::Sentinel);
     }
     logging::init(&config).map_err(|error| error.to_string())?;
+    let commands = Arc::new(commands);
+    // A trial has no log. Its parent shows what it prints to standard error.
+    if !config.is_trial() {
+        crash::install(commands.clone()).map_err(|error| format!("Can't prepare crash reports: {error}"))?;
+    }
     config.warnings.iter().chain(&cpu_warning).for_each(|warning| warn!("{warning}"));
     oom_score::init(&config);
     readers::set_older(config.rdb_older_readers);
@@ -179,7 +184,6 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     group.iter_mut().for_each(|group| group.prepare(&config, &shared, &users));
     shared.process.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
-    let commands = Arc::new(commands);
     // All executor threads share this list, and each shard removes its own listeners from it.
     let listeners = Arc::new(Mutex::new(listeners));
     let control_state = Arc::new(Mutex::new(Some((watcher, Opened { signals, found, cluster, group, group_cluster }))));
@@ -226,6 +230,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
+    crash::note_driver(executors.driver());
     if let Some(tier) = &tier {
         runtime::storage::start(tier.0, executors.driver(), shards)
             .map_err(|error| format!("The tier's threads cannot start: {error}"))?;

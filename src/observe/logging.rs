@@ -15,28 +15,37 @@
 //!
 //! Knows nothing about what is logged.
 
+use std::cell::Cell;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
-use tracing::{Event, Subscriber, warn};
+use tracing::{Event, Level, Subscriber, warn};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::{Layer, Registry, reload};
 
-use super::log_line::Record;
+use super::log_line::{Moment, Record};
 use super::syslog::{self, Syslog};
+use crate::base::stack_text::StackText;
 use crate::base::sys;
 use crate::config::{Config, LogFormat, LogLevel, LogTimestamp};
 
 /// The minimum interval between checks whether the log file has been rotated.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a line of a crash report waits for a full pipe or socket.
+const CRASH_WRITE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The length at which a message of a crash report is cut.
+const MAX_CRASH_MESSAGE_BYTES: usize = 512;
+/// Room for such a message with JSON's longest escapes, and for the other fields.
+const MAX_CRASH_LINE_BYTES: usize = 8 * MAX_CRASH_MESSAGE_BYTES;
 
 /// The role of the process, shown in each log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +53,16 @@ pub(crate) enum Role {
     Master,
     Replica,
     Sentinel,
+}
+
+impl Role {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Role::Master => "primary",
+            Role::Replica => "replica",
+            Role::Sentinel => "sentinel",
+        }
+    }
 }
 
 /// The settings that apply to every line and can change at run time.
@@ -78,8 +97,10 @@ impl fmt::Display for LogError {
 
 impl std::error::Error for LogError {}
 
-static STYLE: Mutex<Style> =
-    Mutex::new(Style { role: Role::Master, format: LogFormat::Legacy, timestamp: LogTimestamp::Legacy });
+const FIRST_STYLE: Style = Style { role: Role::Master, format: LogFormat::Legacy, timestamp: LogTimestamp::Legacy };
+
+static STYLE: RwLock<Style> = RwLock::new(FIRST_STYLE);
+static FILE: OnceLock<Arc<LogFile>> = OnceLock::new();
 static SYSLOG: OnceLock<Syslog> = OnceLock::new();
 static LOST_LINES: AtomicU64 = AtomicU64::new(0);
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
@@ -89,9 +110,13 @@ static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 pub(crate) fn init(config: &Config) -> Result<(), LogError> {
     let sink = match config.logfile.is_empty() {
         true => Sink::Stdout,
-        false => Sink::File(Mutex::new(LogFile::open(Path::new(&config.logfile))?)),
+        false => {
+            let file = LogFile::open(Path::new(&config.logfile))?;
+            Sink::File(FILE.get_or_init(|| Arc::new(file)).clone())
+        }
     };
     set_style(config);
+    Moment::read_time_zone();
     if config.syslog_enabled {
         let syslog = Syslog::start(&config.syslog_ident, config.syslog_facility).map_err(LogError::Syslog)?;
         SYSLOG.set(syslog).map_err(|_| LogError::AlreadySetUp)?;
@@ -124,13 +149,13 @@ pub(crate) fn flush() {
     }
 }
 
-fn style() -> MutexGuard<'static, Style> {
-    STYLE.lock().unwrap_or_else(PoisonError::into_inner)
+fn style_mut() -> RwLockWriteGuard<'static, Style> {
+    STYLE.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Applies `log-format` and `log-timestamp-format` to subsequent lines.
 pub(crate) fn set_style(config: &Config) {
-    let mut style = style();
+    let mut style = style_mut();
     (style.format, style.timestamp) = (config.log_format, config.log_timestamp_format);
 }
 
@@ -144,7 +169,7 @@ pub(crate) fn set_level(level: LogLevel) {
 
 /// Changes the role for subsequent lines.
 pub(crate) fn set_role(role: Role) {
-    style().role = role;
+    style_mut().role = role;
 }
 
 /// Returns the number of lines that could not be written since start-up.
@@ -166,7 +191,7 @@ fn filter(level: LogLevel) -> LevelFilter {
 /// The destination of log lines.
 enum Sink {
     Stdout,
-    File(Mutex<LogFile>),
+    File(Arc<LogFile>),
 }
 
 impl<S: Subscriber> Layer<S> for Sink {
@@ -174,10 +199,13 @@ impl<S: Subscriber> Layer<S> for Sink {
         let mut message = String::new();
         // This fails only if a `Display` implementation does. The line then has the text up to that point.
         let _ = DefaultFields::new().format_fields(Writer::new(&mut message), event);
-        let (level, time) =
-            (*event.metadata().level(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-        let Style { role, format, timestamp } = *style();
-        self.write(Record { role, level, time, message: &message }.line(format, timestamp).as_bytes());
+        let level = *event.metadata().level();
+        let time = Moment::now();
+        let Style { role, format, timestamp } = *STYLE.read().unwrap_or_else(PoisonError::into_inner);
+        let mut line = Vec::new();
+        // Writing to a vector cannot fail.
+        let _ = Record { role, level, time, message: &message }.write(&mut line, format, timestamp);
+        self.write(&line);
         if let Some(syslog) = SYSLOG.get() {
             syslog.send(level, time, &message);
         }
@@ -189,7 +217,7 @@ impl Sink {
     fn write(&self, line: &[u8]) {
         let written = match self {
             Sink::Stdout => io::stdout().lock().write_all(line).and_then(|()| io::stdout().lock().flush()),
-            Sink::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).append(line, Instant::now()),
+            Sink::File(file) => file.append(line, Instant::now()),
         };
         if written.is_err() {
             LOST_LINES.fetch_add(1, Ordering::Relaxed);
@@ -197,11 +225,52 @@ impl Sink {
     }
 }
 
+/// The log as a crashing thread writes it: at any `loglevel`, without the heap, and without waiting for a lock that a
+/// stopped thread may hold. If the log fails or is stuck, the report continues on standard error.
+pub(super) struct CrashLog {
+    style: Style,
+    time: Moment,
+    /// The log, then standard error, and `None` once both have failed.
+    fd: Cell<Option<RawFd>>,
+    /// `None` once the logger has failed.
+    syslog: Cell<Option<&'static Syslog>>,
+}
+
+impl CrashLog {
+    pub(super) fn open() -> CrashLog {
+        let style = STYLE.try_read().map_or(FIRST_STYLE, |style| *style);
+        let time = Moment::now_in_known_zone();
+        let fd = FILE.get().map_or(libc::STDOUT_FILENO, |log| {
+            log.reopen_if_rotated();
+            log.file.as_raw_fd()
+        });
+        CrashLog { style, time, fd: Cell::new(Some(fd)), syslog: Cell::new(SYSLOG.get()) }
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.style.role
+    }
+
+    pub(super) fn line(&self, message: impl fmt::Display) {
+        let message = &StackText::<MAX_CRASH_MESSAGE_BYTES>::of(message);
+        let Style { role, format, timestamp } = self.style;
+        let record = Record { role, level: Level::ERROR, time: self.time, message };
+        let line = StackText::<MAX_CRASH_LINE_BYTES>::written_by(|out| record.write(out, format, timestamp));
+        while let Some(fd) = self.fd.get()
+            && (sys::stays_full(fd, CRASH_WRITE_TIMEOUT) || sys::write_all(fd, line.as_bytes()).is_err())
+        {
+            self.fd.set((fd != libc::STDERR_FILENO).then_some(libc::STDERR_FILENO));
+        }
+        self.syslog.update(|syslog| syslog.filter(|syslog| syslog.send_directly(self.time, message).is_ok()));
+    }
+}
+
 /// A log file that is reopened after rotation.
 struct LogFile {
     path: PathBuf,
     file: File,
-    checked: Instant,
+    /// The last check for a rotation. Its lock also keeps the parts of a long line together.
+    checked: Mutex<Instant>,
 }
 
 impl LogFile {
@@ -210,29 +279,28 @@ impl LogFile {
         let failed = |error| LogError::Open { path: path.to_owned(), error };
         let absolute = std::path::absolute(path).map_err(failed)?;
         let file = append_to(&absolute).map_err(failed)?;
-        Ok(LogFile { path: absolute, file, checked: Instant::now() })
+        Ok(LogFile { path: absolute, file, checked: Mutex::new(Instant::now()) })
     }
 
-    fn append(&mut self, line: &[u8], now: Instant) -> io::Result<()> {
-        if now.saturating_duration_since(self.checked) >= ROTATION_CHECK_INTERVAL {
-            self.checked = now;
+    fn append(&self, line: &[u8], now: Instant) -> io::Result<()> {
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        if now.saturating_duration_since(*checked) >= ROTATION_CHECK_INTERVAL {
+            *checked = now;
             self.reopen_if_rotated();
         }
-        self.file.write_all(line)
+        (&self.file).write_all(line)
     }
 
     /// Reopens the path if it names a different file or none. If that fails, logging continues to the old file so that
     /// no lines are lost.
-    fn reopen_if_rotated(&mut self) {
+    fn reopen_if_rotated(&self) {
         let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
         let at_path = std::fs::metadata(&self.path).map(identity).ok();
         let ours = self.file.metadata().map(identity).ok();
         if at_path.is_some() && at_path == ours {
             return;
         }
-        if let Ok(file) = append_to(&self.path) {
-            self.file = file;
-        }
+        let _ = append_to(&self.path).and_then(|new| sys::replace_file(&self.file, &new));
     }
 }
 
@@ -255,7 +323,7 @@ mod tests {
         let folder = folder(&format!("logging-{}", level.name()));
         let path = folder.join("log");
         let _ = std::fs::remove_file(&path);
-        let sink = Sink::File(Mutex::new(LogFile::open(&path).unwrap()));
+        let sink = Sink::File(Arc::new(LogFile::open(&path).unwrap()));
         let (filter_layer, handle) = reload::Layer::new(filter(level));
         let subscriber = tracing_subscriber::registry().with(filter_layer).with(sink);
         tracing::subscriber::with_default(subscriber, || log(&|level| handle.reload(filter(level)).unwrap()));
@@ -303,7 +371,7 @@ mod tests {
     fn a_moved_file_is_reopened() {
         let folder = folder("logging-moved");
         let path = folder.join("log");
-        let mut log = LogFile::open(&path).unwrap();
+        let log = LogFile::open(&path).unwrap();
         let start = Instant::now();
         log.append(b"one\n", start).unwrap();
         std::fs::rename(&path, folder.join("log.1")).unwrap();
@@ -320,7 +388,7 @@ mod tests {
     fn a_full_disk_does_not_make_logging_fail() {
         let before = lost_lines();
         let log = LogFile::open(Path::new("/dev/full")).unwrap();
-        let sink = Sink::File(Mutex::new(log));
+        let sink = Sink::File(Arc::new(log));
         sink.write(b"line\n");
         assert_eq!(lost_lines(), before + 1);
     }

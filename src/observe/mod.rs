@@ -1,5 +1,5 @@
 //! Observability: INFO, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY, MEMORY, MONITOR, DEBUG DIGEST and the CLUSTER view of
-//! the shards, plus logging and running as a daemon.
+//! the shards, plus logging, crash reports and running as a daemon.
 //!
 //! Each shard has its own counters, so counting needs no atomics. Commands report a merge of all shards' counters,
 //! computed by pure functions. Field names, reply formats and error texts match Redis.
@@ -10,6 +10,7 @@
 pub(crate) mod cluster_groups;
 pub(crate) mod cluster_view;
 pub(crate) mod commandlog;
+pub(crate) mod crash;
 #[expect(unsafe_code)]
 pub(crate) mod daemon;
 pub mod digest;

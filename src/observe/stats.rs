@@ -352,7 +352,7 @@ impl ShardStats {
     }
 
     /// Counts a command.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn record_call(&mut self, command: usize, nanos: u64, result: CallResult) {
         if result == CallResult::Rejected {
             return self.record_rejected(command);

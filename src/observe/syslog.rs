@@ -8,17 +8,18 @@
 //!   once it reads again.
 //! - Each message is addressed anew, so the logger may start late or restart.
 
+use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use tracing::Level;
 
-use super::log_line::{month_name, time_of_day};
-use crate::base::sys;
+use super::log_line::{Moment, TimeOfDay, month_name};
+use crate::base::stack_text::StackText;
 use crate::config::SyslogFacility;
 
 pub(super) const SOCKET_PATH: &str = "/dev/log";
@@ -29,6 +30,8 @@ const MAX_MESSAGE_BYTES: usize = 8 << 10;
 /// How long an exiting process waits for the logger to take its last messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_POLL: Duration = Duration::from_millis(1);
+/// How long a line of a crash report waits for the logger.
+const CRASH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct Syslog {
     queue: SyncSender<Vec<u8>>,
@@ -37,6 +40,7 @@ pub(super) struct Syslog {
 
 /// The state that the sending thread shares with the threads that log.
 struct Shared {
+    socket: UnixDatagram,
     ident: String,
     facility: SyslogFacility,
     /// The number of messages that are queued or being sent.
@@ -51,19 +55,28 @@ impl Syslog {
         let socket = UnixDatagram::unbound()?;
         let (queue, messages) = mpsc::sync_channel(MAX_QUEUED_MESSAGES);
         let (pending, dropped) = Default::default();
-        let shared = Arc::new(Shared { ident: ident.to_owned(), facility, pending, dropped });
+        let shared = Arc::new(Shared { socket, ident: ident.to_owned(), facility, pending, dropped });
         let for_thread = shared.clone();
-        thread::Builder::new().name("syslog".into()).spawn(move || for_thread.forward(&messages, &socket))?;
+        thread::Builder::new().name("syslog".into()).spawn(move || for_thread.forward(&messages))?;
         Ok(Syslog { queue, shared })
     }
 
     /// Queues a message. Never waits.
-    pub(super) fn send(&self, level: Level, time: Duration, message: &str) {
+    pub(super) fn send(&self, level: Level, time: Moment, message: &str) {
         self.shared.pending.fetch_add(1, Ordering::Relaxed);
         if self.queue.try_send(self.shared.datagram(level, time, message)).is_err() {
             self.shared.pending.fetch_sub(1, Ordering::Relaxed);
             self.shared.dropped.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Sends a line of a crash report without the sending thread, which has stopped. Allocates nothing.
+    pub(super) fn send_directly(&self, time: Moment, message: &str) -> io::Result<()> {
+        let Shared { socket, .. } = &*self.shared;
+        let text =
+            StackText::<MAX_MESSAGE_BYTES>::written_by(|out| self.shared.write(out, Level::ERROR, time, message));
+        socket.set_write_timeout(Some(CRASH_TIMEOUT))?;
+        socket.send_to(text.as_bytes(), SOCKET_PATH).map(drop)
     }
 
     /// Waits until the queue is empty, for at most [`FLUSH_TIMEOUT`].
@@ -76,12 +89,12 @@ impl Syslog {
 }
 
 impl Shared {
-    fn forward(&self, messages: &Receiver<Vec<u8>>, socket: &UnixDatagram) {
+    fn forward(&self, messages: &Receiver<Vec<u8>>) {
         for message in messages {
             let mut lost = 1;
-            if socket.send_to(&message, SOCKET_PATH).is_ok() {
+            if self.socket.send_to(&message, SOCKET_PATH).is_ok() {
                 lost = self.dropped.swap(0, Ordering::Relaxed);
-                if lost > 0 && socket.send_to(&self.loss_report(lost), SOCKET_PATH).is_ok() {
+                if lost > 0 && self.socket.send_to(&self.loss_report(lost), SOCKET_PATH).is_ok() {
                     lost = 0;
                 }
             }
@@ -91,12 +104,19 @@ impl Shared {
     }
 
     fn loss_report(&self, lost: u64) -> Vec<u8> {
-        let now = Duration::from_millis(crate::base::clock::unix_ms());
+        let now = Moment::now();
         self.datagram(Level::WARN, now, &format!("{lost} log messages were dropped: the system logger did not read."))
     }
 
+    fn datagram(&self, level: Level, time: Moment, message: &str) -> Vec<u8> {
+        let mut datagram = Vec::new();
+        // Writing to a vector cannot fail.
+        let _ = self.write(&mut datagram, level, time, message);
+        datagram
+    }
+
     /// Formats a message as the C library does: `<PRIORITY>Nov  2 00:39:10 IDENT[PID]: MESSAGE`.
-    fn datagram(&self, level: Level, time: Duration, message: &str) -> Vec<u8> {
+    fn write(&self, out: &mut dyn Write, level: Level, time: Moment, message: &str) -> io::Result<()> {
         let severity = match level {
             Level::ERROR | Level::WARN => libc::LOG_WARNING,
             Level::INFO => libc::LOG_NOTICE,
@@ -114,9 +134,8 @@ impl Shared {
             SyslogFacility::Local6 => libc::LOG_LOCAL6,
             SyslogFacility::Local7 => libc::LOG_LOCAL7,
         };
-        let local = sys::local_time(time.as_secs());
-        let time = format!("{} {:2} {}", month_name(&local), local.tm_mday, time_of_day(&local));
-        let head = format!("<{}>{time} {}[{}]: ", facility | severity, self.ident, std::process::id());
-        [head.as_bytes(), &message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)]].concat()
+        let time = format_args!("{} {:2} {}", month_name(&time.local), time.local.day(), TimeOfDay(&time.local));
+        write!(out, "<{}>{time} {}[{}]: ", facility | severity, self.ident, std::process::id())?;
+        out.write_all(&message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)])
     }
 }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use crate::acl::Users;
+use crate::acl::{Change, Users};
 use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
@@ -161,9 +161,9 @@ impl Service for Ports {
         if let Some(config) = news.config {
             self.env.config = config;
         }
-        if let Some(users) = news.users {
-            self.env.users = Users::new(&self.env.config.requirepass);
-            self.env.users.apply(&users);
+        if !news.users.is_empty() {
+            let removed = news.users.iter().filter(|(_, user)| user.is_none()).map(|(name, _)| name.clone()).collect();
+            self.env.users.apply(&Change { removed, set: news.users.into_values().flatten().collect() });
             let users = &self.env.users;
             self.sentinel.close_users(io, |name| !users.get(name.as_bytes()).is_some_and(|user| user.is_enabled()));
         }

@@ -31,7 +31,7 @@ mod list;
 pub(crate) mod lzf;
 mod module;
 mod packed_read;
-mod packed_write;
+pub(crate) mod packed_write;
 pub mod pieces;
 mod reader;
 pub(crate) mod readers;

@@ -28,7 +28,7 @@ pub(crate) use cold::{ColdOutput, Render};
 pub use double::DoubleText;
 pub(crate) use output::{BLOCK_BYTES, Overflow};
 pub use output::{Mark, Out};
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Position, Proto, Writer, write_command};
 pub(crate) use writer::{auth_command, write_bulk};

@@ -346,7 +346,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Runs `write` on a new writer and returns the output as text.
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub fn written(proto: Proto, write: impl FnOnce(&mut Writer<'_>)) -> String {
     let mut out = Out::default();
     write(&mut Writer::new(&mut out, proto));

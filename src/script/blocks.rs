@@ -60,7 +60,8 @@ impl Blocks {
         self.spare_bytes.set(spare_bytes);
     }
 
-    /// Changes the size of a block. Returns null, and keeps the block, if memory is exhausted.
+    /// Changes the size of a block. Returns null, and keeps the block, if there is no memory for its growth. The global
+    /// allocator never fails to shrink a block, which the collector does where no Lua error can be raised.
     ///
     /// # Safety
     /// `block` and `old` are valid for [`Blocks::free`], and `new` for [`Blocks::allocate`].
@@ -76,9 +77,6 @@ impl Blocks {
             let moved = alloc::realloc(block, layout(old), rounded(new));
             if !moved.is_null() {
                 memory::adjust_transit(counted(new) - counted(old));
-            } else if new <= old {
-                // The collector shrinks the stacks of suspended threads, where no Lua error can be raised.
-                alloc::handle_alloc_error(layout(new));
             }
             moved
         }

@@ -23,6 +23,8 @@ mod commands;
 pub(crate) mod directives;
 pub(crate) mod driver;
 mod failover;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_entries;
 mod group;
 pub(crate) mod hello;
 mod hints;

@@ -29,7 +29,8 @@ pub(crate) struct Env {
     pub live: Arc<[usize]>,
     pub role: Role,
     pub loading: Loading,
-    /// The start of the tick. While a script or a bundle runs, the Unix time is frozen at its start.
+    /// The start of the tick. The Unix time also follows [other shards](super::node_clock), and is frozen at the start
+    /// of a script or a bundle while that runs.
     pub now: Now,
     pub(super) slow: SlowShards,
     pub(super) core: Weak<Core<Shard>>,

@@ -159,7 +159,7 @@ pub const HANG_UP_CHECKS_PER_ROUND: usize = 256;
 pub const READERS_PER_VISIT: usize = 1024;
 
 /// In a MULTI block that has locked the whole node, keys are fetched from other shards for this many commands at a
-/// time.
+/// time. The tables that its scripts have borrowed are returned after this many uses of their keys.
 pub const COMMANDS_PER_FETCH: usize = 256;
 
 /// The commands that may share one check-out, and the time after which no further one begins. Other clients that need

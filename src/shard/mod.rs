@@ -31,6 +31,7 @@ mod failover;
 pub mod limits;
 pub(crate) mod mesh;
 mod modes;
+mod node_clock;
 pub(crate) mod pipeline;
 pub(crate) mod push;
 pub(crate) mod rebalance;
@@ -81,7 +82,6 @@ use self::mesh::{backpressure, slow_shards};
 use self::pipeline::admission::Gates;
 use self::pipeline::metrics::Metrics;
 use self::transactions::ready_keys::Serving;
-use crate::base::clock;
 use crate::base::write_waits::WaitReason;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
@@ -407,15 +407,12 @@ impl Shard {
         self.data.configure(&config);
         self.scripts.configure(&config);
         self.metrics.configure(&config);
-        self.access.configure(&mut self.clients, &self.env.config, &config);
+        self.access.configure(&mut self.clients, &self.env, &config);
         if let Some(in_process) = &self.env.shared.process.in_process {
             in_process.set_config(config.clone());
         }
         if let Some(ports) = self.env.group_ports() {
             ports.publish(|news| news.config = Some(config.clone()));
-        }
-        if config.requirepass != self.env.config.requirepass {
-            self.env.show_users_to_group(&self.access.users);
         }
         let previous = std::mem::replace(&mut self.env.config, config);
         self.client_memory.configure(&self.env.config, &mut self.clients);
@@ -510,7 +507,7 @@ impl Shard {
 
     /// Sets the time that the following commands see, and starts timing the tick.
     fn read_clock(&mut self) {
-        self.env.now = clock::Now::read();
+        self.env.now = self.env.shared.clock.read();
         self.metrics.begin_tick();
     }
 }

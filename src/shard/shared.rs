@@ -10,6 +10,7 @@ use super::clients::memory::ClientTotals;
 use super::data::eviction::{Level, Report};
 use super::data::tier::Overdraft;
 use super::mesh::slow_shards::{BusySince, NoneSlowAt};
+use super::node_clock::NodeClock;
 use super::push::pubsub;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
@@ -52,6 +53,7 @@ pub(crate) struct Shared {
     pub sequencer: Sequencer,
     /// Orders the bundles of sequenced commands that are not logged.
     pub(super) tickets: Tickets,
+    pub(super) clock: NodeClock,
     pub(super) none_slow_at: NoneSlowAt,
     pub(super) blocked_moves: BlockedMoves,
 }
@@ -289,6 +291,7 @@ impl Shared {
             counters: Counters::default(),
             sequencer: Sequencer::default(),
             tickets: Tickets::default(),
+            clock: NodeClock::default(),
             none_slow_at: NoneSlowAt::default(),
             blocked_moves: BlockedMoves::default(),
         }

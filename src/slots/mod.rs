@@ -56,31 +56,18 @@ const fn tables() -> [[u16; 256]; 8] {
 
 /// Computes CRC16/XMODEM.
 pub fn crc16(bytes: &[u8]) -> u16 {
-    let t = &TABLES;
-    let mut crc = 0u16;
-    let mut eights = bytes.chunks_exact(8);
-    for b in &mut eights {
-        crc = t[7][usize::from(b[0] ^ (crc >> 8) as u8)]
-            ^ t[6][usize::from(b[1] ^ crc as u8)]
-            ^ t[5][usize::from(b[2])]
-            ^ t[4][usize::from(b[3])]
-            ^ t[3][usize::from(b[4])]
-            ^ t[2][usize::from(b[5])]
-            ^ t[1][usize::from(b[6])]
-            ^ t[0][usize::from(b[7])];
-    }
-    let mut rest = eights.remainder();
-    if let [b0, b1, b2, b3, tail @ ..] = rest {
-        crc = t[3][usize::from(b0 ^ (crc >> 8) as u8)]
-            ^ t[2][usize::from(b1 ^ crc as u8)]
-            ^ t[1][usize::from(*b2)]
-            ^ t[0][usize::from(*b3)];
-        rest = tail;
-    }
-    for byte in rest {
-        crc = crc << 8 ^ t[0][usize::from((crc >> 8) as u8 ^ byte)];
-    }
-    crc
+    let step = |crc: u16, word: u64| {
+        let bytes = (word ^ u64::from(crc.swap_bytes())).to_le_bytes();
+        bytes.into_iter().zip(TABLES.iter().rev()).fold(0, |sum, (byte, table)| sum ^ table[usize::from(byte)])
+    };
+    // Leading zeros do not change this CRC, so they fill up the first word.
+    let (head, words) = bytes.as_rchunks::<8>();
+    let crc = match bytes.first_chunk() {
+        _ if head.is_empty() => 0,
+        Some(first) => step(0, u64::from_le_bytes(*first) << (64 - 8 * head.len())),
+        None => head.iter().fold(0u16, |crc, byte| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)]),
+    };
+    words.iter().fold(crc, |crc, word| step(crc, u64::from_le_bytes(*word)))
 }
 
 /// Returns the slot in which this node keeps a key.
@@ -128,13 +115,11 @@ fn hashed_part(key: &[u8]) -> &[u8] {
 fn find_brace(key: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
-    let mut eights = key.chunks_exact(8);
-    let mut any = 0u64;
-    for chunk in &mut eights {
-        let different = u64::from_le_bytes(chunk.try_into().unwrap_or([0; 8])) ^ BRACES;
-        any |= different.wrapping_sub(ONES) & !different & (ONES << 7);
-    }
-    if any == 0 && !eights.remainder().contains(&b'{') {
+    let has_brace = |word: &[u8; 8]| {
+        let different = u64::from_le_bytes(*word) ^ BRACES;
+        different.wrapping_sub(ONES) & !different & (ONES << 7) != 0
+    };
+    if key.last_chunk().is_some_and(|last| !has_brace(last)) && !key.as_chunks().0.iter().any(has_brace) {
         return None;
     }
     key.iter().position(|&byte| byte == b'{')

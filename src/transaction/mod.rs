@@ -15,5 +15,5 @@ pub(crate) mod waiters;
 pub(crate) mod watch;
 
 /// The size of a lock [`summary`]. With a few hundred locks on a shard, about 3 % of its free keys appear marked. The
-/// buckets take 64 KiB.
+/// buckets take 64 KiB for locks, and as much for awaited keys.
 const SUMMARY_BUCKETS: usize = 8192;

@@ -286,3 +286,23 @@ fn the_first_shard_to_see_an_excess_keeps_its_hot_keys() {
         assert!((0..8).filter(|_| loses_hot_keys()).count() <= 1, "{lines}");
     }
 }
+
+#[test]
+fn no_write_is_refused_when_all_keys_move_to_an_empty_shard() {
+    let (node, mut conn) = cache(3, "allkeys-lru");
+    let mut writers = [(); 6].map(|()| node.conn());
+    let value = "x".repeat(20_000);
+    leave_room(&mut conn, 10 << 20);
+    run(&mut conn, &numbered(&format!("SET old@ {value}"), 600));
+    for step in 0..60 {
+        conn.send_raw(format!("DEBUG CORE-SLOTS {}\n", ["0 383 16001", "16384 0 0"][step % 2]).as_bytes()).unwrap();
+        std::thread::scope(|scope| {
+            for (number, writer) in writers.iter_mut().enumerate() {
+                let blocks = numbered(&format!("MULTI\nSET {step}:{number}:@ {value}\nEXEC"), 20);
+                scope.spawn(move || run(writer, &blocks));
+            }
+        });
+        assert_eq!(conn.read().unwrap().items().len(), 3);
+    }
+    assert!(info_number(&mut conn, "evicted_keys") > 6000);
+}

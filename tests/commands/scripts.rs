@@ -118,6 +118,46 @@ fn small_writes_to_large_values_are_undone_together_with_whole_keys() {
 }
 
 #[test]
+fn a_script_needs_the_whole_node_only_to_avoid_copies_of_long_strings() {
+    let server = node(2);
+    let mut conn = server.conn();
+    for (script, restarts) in [
+        ("redis.call('rename', 'a', 'b') redis.call('getex', 'b', 'ex', 99) redis.call('move', 'b', 1)", 0),
+        ("redis.call('setnx', 'a', 'v') redis.call('append', 'a', 'y') redis.call('del', 'a')", 0),
+        ("redis.call('set', 'a', 'v') redis.call('setrange', 'a', 1e6, 'y') redis.call('append', 'a', 'y')", 0),
+        ("redis.call('rename', 'a', 'b') redis.call('append', 'b', 'z')", 1),
+    ] {
+        conn.cmd("SETRANGE a 1000000 x");
+        assert!(conn.argv(&["EVAL", script, "2", "a", "b"]).is_nil(), "{script}");
+        assert_eq!(info_number(&mut conn, "scripts_restarted"), restarts, "{script}");
+    }
+    assert_eq!(conn.cmd("GETRANGE b 1000000 -1").text(), "xyz");
+
+    // It does not keep several long strings for a rollback.
+    conn.cmd("SETRANGE a 1000000 x");
+    assert_eq!(conn.argv(&["EVAL", "return redis.call('del', 'a', 'b')", "2", "a", "b"]).int(), 2);
+    assert_eq!(info_number(&mut conn, "scripts_restarted"), 2);
+}
+
+#[test]
+fn a_block_keeps_no_tables_for_which_a_snapshot_waits() {
+    let server = node(2);
+    let mut conn = server.conn();
+    conn.argv(&["EVAL", "for n = 1, 20000 do redis.call('set', n, n) end", "0"]);
+    let fetches_of_a_block = |conn: &mut Conn| {
+        let before = info_number(conn, "script_fetches");
+        conn.ok("MULTI");
+        (0..20).for_each(|_| drop(conn.ok("EVAL redis.call('mset','a',1,'b',1) 0")));
+        conn.ok("EXEC");
+        info_number(conn, "script_fetches") - before
+    };
+    assert_eq!(fetches_of_a_block(&mut conn), 1);
+    conn.ok("CONFIG SET rdb-key-save-delay 10000");
+    conn.ok("BGSAVE");
+    wait_until("each script fetches anew", || fetches_of_a_block(&mut conn) == 20);
+}
+
+#[test]
 fn a_pause_that_is_refused_is_not_in_force() {
     let server = node(2);
     let (mut runner, mut conn) = (server.conn(), server.conn());

@@ -80,8 +80,16 @@ pub(crate) fn cpu(pid: u32) -> Cpu {
 
 /// Returns the CPU time of the threads whose names start with `named`.
 pub(crate) fn cpu_of_threads(pid: u32, named: &str) -> Duration {
-    let is_named = |dir: &String| fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name.starts_with(named));
-    tasks(pid).filter(is_named).filter_map(|dir| on_cpu(&dir)).sum()
+    tasks_named(pid, named).filter_map(|dir| on_cpu(&dir)).sum()
+}
+
+/// Returns the bytes that the threads whose names start with `named` have passed to `write`.
+pub(crate) fn bytes_written_by_threads(pid: u32, named: &str) -> u64 {
+    tasks_named(pid, named).filter_map(|dir| status_field(&format!("{dir}/io"), "wchar:")).sum()
+}
+
+fn tasks_named(pid: u32, named: &str) -> impl Iterator<Item = String> {
+    tasks(pid).filter(move |dir| fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name.starts_with(named)))
 }
 
 fn on_cpu(task: &str) -> Option<Duration> {

@@ -459,7 +459,8 @@ impl Drop for Server {
         }
         if std::thread::panicking() {
             let log = self.log();
-            let tail: Vec<&str> = log.lines().rev().take(12).collect();
+            let report_lines = log.lines().skip_while(|line| !line.contains("BUG REPORT START")).count();
+            let tail: Vec<&str> = log.lines().rev().take(12 + report_lines.min(100)).collect();
             eprintln!("--- last lines of the server on port {}:", self.port);
             tail.iter().rev().for_each(|line| eprintln!("{}", line.chars().take(300).collect::<String>()));
         }

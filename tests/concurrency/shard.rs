@@ -192,6 +192,7 @@ fn a_notification_arrives_while_a_sender_offers(is_withdrawn: bool) -> Verdict {
 const MODELS: &[Model] = &[
     ("marks", transaction::a_mark_conflicts_as_its_lock_does_until_it_is_removed),
     ("overlapping marks", transaction::a_key_is_marked_before_the_shard_is_unlocked),
+    ("blocking", transaction::a_key_is_awaited_before_it_is_unlocked),
     ("backpressure", journal::a_shard_pauses_while_its_batches_are_merged),
     ("hold", journal::a_hold_ends),
     ("key lock", || the_owner_locks_while_a_sender_offers(lock_key)),
@@ -209,6 +210,7 @@ const MODELS: &[Model] = &[
 const ONE_FLAG: &str = "Both sides swap one flag, so the later swap acquires the earlier one.";
 const WITHDRAWAL: &str = "A withdrawal publishes no data, and the notification makes it visible.";
 const REFUSAL: &str = "The flag publishes no data, and under any ordering a sender may read it just before it is set.";
+const AWAITED: &str = "The mark publishes no data, and the release of the key's lock makes it visible.";
 
 const EXCEPTIONS: &[Exception] = &[
     ("needs_notification/self.is_notified.swap", AcqRel, ONE_FLAG),
@@ -218,6 +220,8 @@ const EXCEPTIONS: &[Exception] = &[
     ("is_withdrawn/self.state.load", Relaxed, WITHDRAWAL),
     ("refusal/self.refusal.load", Relaxed, REFUSAL),
     ("set_refusal/self.refusal.store", Relaxed, REFUSAL),
+    ("add_key/self.0.store", Relaxed, AWAITED),
+    ("may_contain/self.0.load", Relaxed, AWAITED),
     ("take_waiters/self.waited_for.swap", Relaxed, "The load before it decides, and a message to every shard follows."),
 ];
 

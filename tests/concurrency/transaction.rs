@@ -42,6 +42,16 @@ pub(crate) fn a_key_is_marked_before_the_shard_is_unlocked() -> Verdict {
     ensure(!sender.join().expect("the thread ends"), "a marked key appears free")
 }
 
+pub(crate) fn a_key_is_awaited_before_it_is_unlocked() -> Verdict {
+    let summary = Rc::new(LockSummary::default());
+    lock_key(&summary);
+    let sender = summary.clone();
+    let sender = thread::spawn(move || sender.is_free(KEY, Mode::Shared));
+    summary.mark_awaited(KEY, 1);
+    summary.mark_key(KEY, Mode::Exclusive, -1);
+    ensure(!sender.join().expect("the thread ends"), "an awaited key appears free")
+}
+
 pub(crate) fn a_mark_conflicts_as_its_lock_does_until_it_is_removed() -> Verdict {
     let summary = LockSummary::default();
     let free_modes = |hash| [Mode::Shared, Mode::Exclusive].map(|mode| summary.is_free(hash, mode));

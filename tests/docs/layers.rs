@@ -26,8 +26,9 @@ fn code(path: &Path) -> String {
 }
 
 pub(super) fn is_test(path: &Path) -> bool {
-    let is_one =
-        |name: &str| name.contains("test") || name.starts_with("simulator") || name.starts_with("expectations");
+    let is_one = |name: &str| {
+        name.contains("test") || ["simulator", "expectations", "fuzz"].iter().any(|start| name.starts_with(start))
+    };
     path.iter().any(|name| is_one(&name.to_string_lossy()))
 }
 
@@ -76,7 +77,8 @@ fn only_the_runtime_and_one_module_call_libc() {
     super::sources(&source, &mut files);
     let calls_libc = |code: &str| code.split("libc::").skip(1).any(|rest| !rest.starts_with(char::is_uppercase));
     files.retain(|path| folder(&source, path) != "runtime" && calls_libc(&code(path)));
-    assert_eq!(files, [source.join("base/sys.rs")]);
+    files.sort();
+    assert_eq!(files, ["fatal.rs", "mod.rs", "symbols.rs"].map(|name| source.join("base/sys").join(name)));
 }
 
 /// A walk names functions as `file`: `function`, `function`.

@@ -3,7 +3,7 @@
 mod cluster;
 mod faults;
 mod monitoring;
-mod operation;
+pub(crate) mod operation;
 mod primary_port;
 mod sentinel_port;
 pub(crate) mod support;

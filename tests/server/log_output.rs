@@ -60,11 +60,14 @@ fn a_system_logger_gets_the_log_and_cannot_stall_the_node() {
         }
     };
     let script = r#"mount -t tmpfs none /dev && ln -s "$0" /dev/log && exec "$@""#;
-    let mut server = Launch::basalt()
-        .through(&["unshare", "-rm", "sh", "-c", script, path.to_str().unwrap()])
-        .args(&["--syslog-enabled", "yes", "--syslog-ident", "cache", "--syslog-facility", "local3"])
-        .args(&["--enable-debug-command", "yes"])
-        .start();
+    let start = || {
+        Launch::basalt()
+            .through(&["unshare", "-rm", "sh", "-c", script, path.to_str().unwrap()])
+            .args(&["--syslog-enabled", "yes", "--syslog-ident", "cache", "--syslog-facility", "local3"])
+            .args(&["--enable-debug-command", "yes"])
+            .start()
+    };
+    let mut server = start();
     let message = receive("Server initialized");
     let tail = format!(" cache[{}]: Server initialized", server.pid());
     assert!(message.starts_with("<157>") && message.ends_with(&tail), "{message}");
@@ -82,4 +85,12 @@ fn a_system_logger_gets_the_log_and_cannot_stall_the_node() {
         scope.spawn(|| receive("bye bye"));
         assert!(server.stop().success());
     });
+
+    // A crash report reaches the logger. If that stops reading, the ordinary log still gets all of it.
+    let mut server = start();
+    receive("Ready to accept");
+    server.conn().send(&["DEBUG", "PANIC"]).unwrap();
+    server.wait_for_end();
+    assert!(receive("crashed by signal SIGABRT").starts_with("<156>"));
+    assert!(server.log().contains("BUG REPORT END"));
 }

@@ -10,6 +10,7 @@
 //! | `v4` | 4, only the framed link, with a string in pieces | the one that added the folder |
 //! | `v5` | 5, only `group.state` and `group.routes` in a cluster of groups | the one that added the folder |
 //! | `v6` | 6, only the users' version and stamps, and a repair in the append-only file | the one that added the folder |
+//! | `v7` | 7, only the records that are appended to a group's users and scripts | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.
@@ -30,6 +31,7 @@ macro_rules! for_each_version {
     };
 }
 
+mod catalog;
 mod files;
 mod group;
 mod group_cluster;
@@ -52,7 +54,11 @@ fn sample(version: &str, name: &str) -> PathBuf {
 }
 
 fn released() -> Launch {
-    Launch::of(std::env::var_os("BASALT_RELEASED").expect("BASALT_RELEASED names the released binary").into())
+    Launch::of(released_binary())
+}
+
+fn released_binary() -> PathBuf {
+    std::env::var_os("BASALT_RELEASED").expect("BASALT_RELEASED names the released binary").into()
 }
 
 /// Asserts that the server gives the replies that are recorded in the JSON file `name`.

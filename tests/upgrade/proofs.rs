@@ -1,5 +1,5 @@
 //! Format version 3: the checksums in the append-only file, `group.bounds`, the serial number in `group.state`, and
-//! the files of a group's users and scripts. Version 6 adds to those files.
+//! the files of a group's users and scripts. Versions 6 and 7 add to those files.
 
 use std::fs;
 use std::path::Path;
@@ -47,6 +47,15 @@ fn a_member_starts_with_its_recorded_users_logins_and_scripts() {
 }
 
 #[test]
+fn a_member_starts_with_its_recorded_amendments() {
+    let member = assert_catalog_opens(&sample("v7", "amendments"), "yes");
+    let names: Vec<String> = member.conn().ok("ACL USERS").items().iter().map(|name| name.text()).collect();
+    assert_eq!(names, ["default", "large", "shop"]);
+    assert!(member.conn().cmd("AUTH shop outdated").is_error());
+    assert_eq!(member.conn().ok("SCRIPT EXISTS 06d3d9b2060dd51343d5f19f0e531f15c507e3d1").items()[0].int(), 1);
+}
+
+#[test]
 fn a_recorded_repair_is_loaded_by_basalt_and_redis() {
     for launch in [Launch::basalt(), Launch::redis()] {
         let folder = launch.dir().join("appendonlydir");
@@ -61,7 +70,7 @@ fn a_recorded_repair_is_loaded_by_basalt_and_redis() {
     }
 }
 
-fn assert_catalog_opens(from: &Path, cluster_enabled: &str) {
+fn assert_catalog_opens(from: &Path, cluster_enabled: &str) -> Server {
     let ports = [free_port(), free_port(), free_port()];
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let launch = Launch::basalt().port(ports[0]).args(&["--group-replicate-acl", "yes", "--group-sentinel-port", "0"]);
@@ -76,6 +85,7 @@ fn assert_catalog_opens(from: &Path, cluster_enabled: &str) {
     conn.ok("AUTH shop secret");
     let exists = "SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     wait_until("the script is loaded", || conn.ok(exists).items()[0].int() == 1);
+    member
 }
 
 #[test]

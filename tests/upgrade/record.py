@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, frames, config, cluster, sentinels, group, proofs, catalog, stamps, patch, transfer and modules.
-The default is all of them. Run it with the first build of a new format version.
+The parts are data, frames, config, cluster, sentinels, group, proofs, catalog, stamps, amendments, patch, transfer and
+modules. The default is all of them. Run it with the first build of a new format version.
 The folders of earlier versions never change.
 """
 
@@ -318,8 +318,9 @@ def record_proofs(stack: ExitStack, out: Path) -> None:
             shutil.copy(member.folder / name, out / f"member-{number}")
 
 
-def record_catalog(stack: ExitStack, out: Path, in_cluster: bool = False) -> None:
+def record_catalog(stack: ExitStack, out: Path, part: str = "catalog") -> None:
     """Records one member's replicated users, logins and scripts."""
+    in_cluster = part != "catalog"
     addresses = " ".join(f"127.0.0.1:{FIRST_PORT + number}" for number in range(3))
     config = f"group cache {addresses}\ngroup-sentinel-port 0\ngroup-replicate-acl yes\nmasterauth link"
     config += "\ncluster-enabled yes" if in_cluster else ""
@@ -329,10 +330,15 @@ def record_catalog(stack: ExitStack, out: Path, in_cluster: bool = False) -> Non
     primary = next(member for member in members if "group_role:primary" in str(member.call("INFO", "group")))
     if in_cluster:
         primary.run("CLUSTER GROUPS CREATE\nACL DELUSER former")
+    if part == "amendments":
+        primary.run(f"ACL SETUSER large ~{'x' * 4096}\nACL SETUSER leaver on\nACL SETUSER shop >outdated")
+        primary.run("ACL DELUSER leaver\nACL SETUSER shop resetpass")
+        primary.call("SCRIPT", "LOAD", "return 0")
+        time.sleep(2)
     primary.call("SCRIPT", "LOAD", "return 1")
     primary.run("ACL SETUSER shop on >secret +@all")
     time.sleep(2)
-    folder = out / ("stamps" if in_cluster else "catalog")
+    folder = out / part
     folder.mkdir()
     for name in ("state", "users", "logins", "scripts"):
         shutil.copy(members[0].folder / f"group.{name}", folder)
@@ -410,7 +416,8 @@ def main() -> None:
         "group": record_group,
         "proofs": record_proofs,
         "catalog": record_catalog,
-        "stamps": lambda stack, out: record_catalog(stack, out, in_cluster=True),
+        "stamps": lambda stack, out: record_catalog(stack, out, "stamps"),
+        "amendments": lambda stack, out: record_catalog(stack, out, "amendments"),
         "patch": record_patch,
         "transfer": record_transfer,
         "modules": record_modules,

@@ -10,7 +10,7 @@ first=87393bf
 if [ -n "${BASALT_RELEASED:-}" ]; then
     set -- "${1:-$first}"
 elif [ $# -eq 0 ]; then
-    set -- "$first" 7163354 a1d9f20c c95e8329
+    set -- "$first" 7163354 a1d9f20c c95e8329 0c6492a9
 fi
 
 run_suite() {
@@ -28,10 +28,15 @@ for commit; do
     fi
     case $commit in
     # The first release has no groups.
-    "$first"*) run_suite --skip a_group_is_shared --skip rolling ;;
+    "$first"*) run_suite --skip a_group_is_shared --skip rolling --skip catalog:: ;;
     *)
+        case $commit in
         # The second release has neither shared users nor clusters of groups.
-        if [ "${commit#7163354}" = "$commit" ]; then run_suite; else run_suite --skip rolling; fi
+        7163354*) run_suite --skip rolling --skip catalog:: ;;
+        # The third shares no users between groups.
+        a1d9f20c*) run_suite --skip both_ways_in_a_cluster ;;
+        *) run_suite ;;
+        esac
         tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/debug/basalt" restart --released "$binary" --megabytes 20
         ;;
     esac

@@ -14,12 +14,14 @@ use crate::slots::{Ranges, SLOTS};
 pub(super) const MANIFEST: &str = "manifest.json";
 const FORMAT: u64 = 1;
 
+#[derive(PartialEq)]
 pub(super) struct Manifest {
     pub began_unix_ms: u64,
     pub parts: Vec<Part>,
 }
 
 /// One RDB file.
+#[derive(PartialEq)]
 pub(super) struct Part {
     pub file: String,
     /// The group or the node from which it was taken.
@@ -89,7 +91,7 @@ impl Manifest {
         text.and_then(|text| Manifest::decode(&text)).map_err(|why| refusal(format!("{}: {why}", path.display())))
     }
 
-    fn decode(text: &str) -> Result<Manifest, String> {
+    pub(super) fn decode(text: &str) -> Result<Manifest, String> {
         let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| format!("it is damaged: {error}"))?;
         if let Some(format) = json["format"].as_u64().filter(|format| *format != FORMAT) {

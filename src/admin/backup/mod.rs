@@ -10,6 +10,8 @@ mod capacity;
 mod catalog;
 mod create;
 mod download;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_entries;
 mod manifest;
 mod patient;
 mod primaries;

@@ -58,7 +58,7 @@ impl GroupCluster {
             }
             Body::Summary { summary } => self.on_summary(summary),
             Body::Have { stamps, is_reply } => self.on_stamps(&from, &stamps, is_reply),
-            Body::Get { wanted, offset } => self.on_part_request(from, wanted, offset),
+            Body::Get { wanted, offset, since } => self.on_part_request(from, wanted, offset, since),
             Body::Part { part } => self.on_part(&from, part),
         }
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::group::catalog::Hex;
-use crate::group::wire::{Text, Wire, Words, wire_enum, wire_struct};
+use crate::group::catalog::{Cursor, Hex};
+use crate::group::wire::{Text, Wire, Words, read_unless_ended, wire_enum, wire_struct};
 use crate::group::{Assignment, Generation, GroupId, MemberOutline};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +53,8 @@ pub(super) enum Body {
     Get {
         wanted: Wanted,
         offset: u64,
+        /// How far the sender has merged the users. `offset` counts from there. `None` from releases up to 0.5.0.
+        since: Option<Cursor>,
     },
     Part {
         part: Part,
@@ -66,7 +68,7 @@ wire_enum!(Body {
     "apply" => Apply { group, name, contact },
     "verdict" => Verdict { contact, refusal },
     "hand-over" => HandOver { epoch },
-    "get" => Get { wanted, offset },
+    "get" => Get { wanted, offset; since },
     "part" => Part { part },
 });
 
@@ -107,9 +109,28 @@ pub(super) struct Part {
     pub offset: u64,
     pub is_last: bool,
     pub bytes: Hex,
+    /// The end of the users, if the request had a cursor. Parts of one generation fit together whatever their versions.
+    pub end: Option<Cursor>,
+    /// The request's cursor, from which `offset` counts.
+    pub since: Option<Cursor>,
 }
 
-wire_struct!(Part { wanted, version, offset, is_last, bytes });
+impl Wire for Part {
+    fn write(&self, out: &mut String) {
+        (self.wanted, self.version).write(out);
+        (self.offset, self.is_last).write(out);
+        self.bytes.write(out);
+        (self.end, self.since).write(out);
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Part> {
+        let (wanted, version) = Wire::read(words)?;
+        let (offset, is_last) = Wire::read(words)?;
+        let bytes = Wire::read(words)?;
+        let (end, since) = read_unless_ended(words)?;
+        Some(Part { wanted, version, offset, is_last, bytes, end, since })
+    }
+}
 
 /// A primary's statement about its group's users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,17 +138,20 @@ pub(super) struct Inventory {
     pub users: UsersState,
     /// A digest of the groups that the sender knows.
     pub groups: u64,
+    /// The end of the users. `None` from releases up to 0.5.0.
+    pub end: Option<Cursor>,
 }
 
 impl Wire for Inventory {
     fn write(&self, out: &mut String) {
         (self.users, self.groups).write(out);
+        self.end.write(out);
     }
 
     fn read(words: &mut Words<'_>) -> Option<Inventory> {
         let is_absent = words.clone().next().is_none();
         let (users, groups) = if is_absent { (UsersState::EarlierRelease, 0) } else { Wire::read(words)? };
-        Some(Inventory { users, groups })
+        Some(Inventory { users, groups, end: read_unless_ended(words)? })
     }
 }
 

@@ -14,6 +14,7 @@ mod directory;
 mod gossip;
 mod interface;
 mod message;
+mod own_users;
 mod profile;
 mod recovery;
 mod replacement;
@@ -32,11 +33,11 @@ use tracing::warn;
 pub use directory::{MAX_GROUPS, SILENCE_MS};
 pub(crate) use interface::{Chore, CopyOrder, CopyProgress, Operation, Routing, Settings};
 pub(crate) use message::{Message, Wanted};
+pub(crate) use own_users::OwnUsers;
 pub(crate) use profile::encode_profile;
 pub(crate) use requests::{CANCELLED, UNCONFIRMED};
 pub use requests::{MAX_RANGES, REQUEST_TIMEOUT_MS};
 pub use routing::HOLD_MS;
-pub(crate) use sharing::OwnUsers;
 pub(crate) use syntax::parse_operation;
 pub(crate) use views::NodeTable;
 
@@ -215,5 +216,5 @@ impl GroupCluster {
 
 #[cfg(test)]
 mod model;
-#[cfg(test)]
-mod simulator;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod simulator;

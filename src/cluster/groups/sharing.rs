@@ -1,7 +1,8 @@
 //! Keeps the groups' users alike. A group gets the users of the source of its first slots, and the scripts of every source.
 //!
 //! A primary's heartbeats carry an [`Inventory`]. A primary that sees changes which it lacks fetches that group's users, and
-//! its driver merges them into the catalog (`group/catalog/user_list.rs`).
+//! its driver merges them into the catalog (`group/catalog/user_list.rs`). It keeps a cursor into each group's document, and
+//! fetches only the amendments after it.
 //!
 //! Invariants
 //! - A group announces and sends only users that a majority of its members has saved.
@@ -9,15 +10,15 @@
 //!   therefore inherits it from the source of its first slots.
 //! - A recovered group serves only after it has the changes of all others.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use tracing::warn;
 
 use super::directory::Entry;
 use super::message::{Body, Inventory, Part, UsersState, Wanted};
-use super::{GroupCluster, MAX_GROUPS, SILENCE_MS};
+use super::{GroupCluster, MAX_GROUPS, OwnUsers, SILENCE_MS};
 use crate::group::GroupId;
-use crate::group::catalog::{Hex, MAX_DOCUMENT_BYTES, UserList};
+use crate::group::catalog::{Cursor, Hex, MAX_DOCUMENT_BYTES};
 use crate::group::wire::MAX_NUMBER;
 use crate::slots::SLOTS;
 
@@ -30,27 +31,12 @@ const RETRY_MS: u64 = 1000;
 /// How long an import into a group with slots waits for the source's scripts. Clients can load a missing one again.
 const SCRIPTS_WAIT_MS: u64 = 1000;
 
-/// The users of the own group, as its primary may pass them on.
-#[derive(Clone, Default)]
-pub(crate) struct OwnUsers {
-    state: UsersState,
-    content: Arc<[u8]>,
-}
-
-impl OwnUsers {
-    pub(crate) fn not_shared() -> OwnUsers {
-        OwnUsers { state: UsersState::NotShared, ..OwnUsers::default() }
-    }
-
-    pub(crate) fn confirmed(list: &UserList) -> OwnUsers {
-        let state = UsersState::Confirmed { changes: list.digest(true), others: list.digest(false) };
-        OwnUsers { state, content: list.encode().into() }
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Sharing {
-    own: OwnUsers,
+    own: UsersState,
+    own_end: Cursor,
+    /// At most one for each group in the directory.
+    merged: BTreeMap<GroupId, Merged>,
     announced: Option<Inventory>,
     /// The digests of changes that the own users include. They are forgotten periodically, which bounds them.
     included: Vec<u64>,
@@ -59,16 +45,30 @@ pub(super) struct Sharing {
     /// Why the last merge of changes was refused, and when to try again.
     refusal: Option<(String, u64)>,
     /// The requests for parts since the last step.
-    requests: Vec<(String, Wanted, u64)>,
+    requests: Vec<(String, Wanted, u64, Option<Cursor>)>,
     /// The outcome of each document that this round has inherited.
     inherited: Vec<(Wanted, Result<(), String>)>,
     scripts_deadline_ms: Option<u64>,
 }
 
+/// What the own users include of another group's document.
+#[derive(Default)]
+struct Merged {
+    end: Cursor,
+    /// The digests of the own changes before the last merge, and of the merged ones.
+    digests: [Option<u64>; 2],
+}
+
 struct Fetch {
+    group: GroupId,
     address: String,
     wanted: Wanted,
+    since: Cursor,
+    /// The digest of the own changes at the start.
+    own_changes: Option<u64>,
+    /// The version and the end that the last part has named.
     version: (u64, u64),
+    end: Option<Cursor>,
     content: Vec<u8>,
     stage: Stage,
 }
@@ -84,6 +84,7 @@ impl Sharing {
     /// Drops what belongs to the previous epoch or assignment.
     pub(super) fn renew(&mut self) {
         (self.fetch, self.included, self.inherited) = Default::default();
+        self.merged.clear();
         self.scripts_deadline_ms = None;
     }
 
@@ -96,7 +97,22 @@ impl Sharing {
 
     fn begin_fetch(&mut self, from: &Entry, wanted: Wanted, now_ms: u64) {
         let (address, stage) = (from.summary.primary.clone(), Stage::Asking { ask_ms: 0, heard_ms: now_ms });
-        self.fetch.get_or_insert(Fetch { address, wanted, version: (0, 0), content: Vec::new(), stage });
+        let group = from.summary.group();
+        let own_changes = self.own.changes();
+        // A difference that a merge has left as it was may lie before the cursor, as does a forgotten deletion.
+        let merged = self.merged.get(&group).filter(|it| it.digests != [own_changes, from.inventory.users.changes()]);
+        let since = merged.filter(|_| wanted == Wanted::ChangedUsers).map(|it| it.end).unwrap_or_default();
+        self.fetch.get_or_insert(Fetch {
+            group,
+            address,
+            wanted,
+            since,
+            own_changes,
+            version: (0, 0),
+            end: None,
+            content: Vec::new(),
+            stage,
+        });
     }
 }
 
@@ -104,22 +120,31 @@ impl Sharing {
 impl GroupCluster {
     /// Sets the own users, and answers the requests for them and for the documents of `scripts` and `libraries`.
     pub(crate) fn offer_documents(&mut self, users: &OwnUsers, scripts: &[u8], libraries: impl Fn() -> Vec<u8>) {
-        let before = std::mem::replace(&mut self.sharing.own, users.clone());
-        self.sharing.included.extend(before.state.changes().filter(|_| before.state != users.state));
-        for (to, wanted, offset) in std::mem::take(&mut self.sharing.requests) {
+        let is_earlier = |theirs: Inventory| theirs.users.changes().is_some() && theirs.end.is_none();
+        let state = users.state(self.others().any(|entry| !entry.is_down && is_earlier(entry.inventory)));
+        let before = std::mem::replace(&mut self.sharing.own, state);
+        self.sharing.own_end = users.end();
+        self.sharing.included.extend(before.changes().filter(|_| before != state));
+        for (to, wanted, offset, since) in std::mem::take(&mut self.sharing.requests) {
             let listed = (wanted == Wanted::Libraries).then(&libraries);
-            let (version, content) = match (wanted, users.state) {
+            let (version, content, end) = match (wanted, state) {
                 (Wanted::Scripts | Wanted::Libraries, _) => {
                     // Such a document only grows, until its first bytes change.
                     let content = listed.as_deref().unwrap_or(scripts);
-                    ((self.epoch(), content.first_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())), content)
+                    (
+                        (self.epoch(), content.first_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())),
+                        content,
+                        None,
+                    )
                 }
-                (_, UsersState::Confirmed { changes, others }) => ((changes, others), &*users.content),
+                (_, UsersState::Confirmed { changes, others }) => {
+                    ((changes, others), users.after(since), since.map(|_| users.end()))
+                }
                 (Wanted::ChangedUsers | Wanted::AllUsers, _) => continue,
             };
             let rest = content.get(offset as usize..).unwrap_or_default();
             let (bytes, is_last) = (Hex(rest[..rest.len().min(PART_BYTES)].to_vec()), rest.len() <= PART_BYTES);
-            self.send(&to, Body::Part { part: Part { wanted, version, offset, is_last, bytes } });
+            self.send(&to, Body::Part { part: Part { wanted, version, offset, is_last, bytes, end, since } });
         }
     }
 
@@ -139,7 +164,12 @@ impl GroupCluster {
         }
         sharing.refusal = result.clone().err().map(|reason| (reason, self.now_ms + RETRY_MS));
         match fetch.wanted {
-            Wanted::ChangedUsers => sharing.included.extend(result.map(|()| fetch.version.0)),
+            Wanted::ChangedUsers if result.is_ok() => {
+                sharing.included.push(fetch.version.0);
+                let digests = [fetch.own_changes, Some(fetch.version.0)];
+                sharing.merged.insert(fetch.group, Merged { end: fetch.end.unwrap_or_default(), digests });
+            }
+            Wanted::ChangedUsers => {}
             Wanted::AllUsers | Wanted::Scripts | Wanted::Libraries => sharing.inherited.push((fetch.wanted, result)),
         }
     }
@@ -169,23 +199,29 @@ impl GroupCluster {
 impl GroupCluster {
     pub(super) fn inventory(&self) -> Inventory {
         let groups = self.others().fold(self.group_id(), |all, entry| all ^ entry.summary.group());
-        Inventory { users: self.sharing.own.state, groups: groups % MAX_NUMBER }
+        Inventory { users: self.sharing.own, groups: groups % MAX_NUMBER, end: Some(self.sharing.own_end) }
     }
 
-    pub(super) fn on_part_request(&mut self, from: String, wanted: Wanted, offset: u64) {
+    pub(super) fn on_part_request(&mut self, from: String, wanted: Wanted, offset: u64, since: Option<Cursor>) {
         let is_in_cluster = self.others().any(|entry| entry.summary.addresses().any(|address| *address == from));
         if self.leads() && self.sharing.requests.len() < MAX_GROUPS && is_in_cluster {
-            self.sharing.requests.push((from, wanted, offset));
+            self.sharing.requests.push((from, wanted, offset, since));
         }
     }
 
-    pub(super) fn on_part(&mut self, from: &str, Part { wanted, version, offset, is_last, bytes }: Part) {
+    pub(super) fn on_part(&mut self, from: &str, Part { wanted, version, offset, is_last, bytes, end, since }: Part) {
         let Some(fetch @ Fetch { stage: Stage::Asking { .. }, .. }) = &mut self.sharing.fetch else { return };
-        if (from, wanted, offset) != (&fetch.address, fetch.wanted, fetch.content.len() as u64) {
+        let answers_earlier_fetch = since.is_some_and(|since| since != fetch.since);
+        if answers_earlier_fetch || (from, wanted, offset) != (&fetch.address, fetch.wanted, fetch.content.len() as u64)
+        {
             return;
         }
         fetch.content.extend(bytes.0);
-        if std::mem::replace(&mut fetch.version, version) != version && offset > 0 {
+        let generation = |end: Option<Cursor>| end.map(|end| end.generation);
+        let fits = generation(fetch.end) == generation(end) && (end.is_some() || fetch.version == version);
+        fetch.version = version;
+        fetch.end = end;
+        if !fits && offset > 0 {
             self.sharing.fetch = None;
         } else if fetch.content.len() > MAX_DOCUMENT_BYTES {
             fetch.stage = Stage::Merging;
@@ -202,6 +238,7 @@ impl GroupCluster {
         if !self.leads() || !self.is_in_cluster() {
             return self.sharing.refusal = None;
         }
+        self.skip_included_amendments();
         let is_source = |entry: &&Entry| entry.inventory.users.changes().is_some() && self.may_lack_changes_of(entry);
         let sources: Vec<GroupId> =
             self.others().filter(|it| !it.is_down).filter(is_source).map(|it| it.summary.group()).collect();
@@ -213,7 +250,7 @@ impl GroupCluster {
             self.sharing.begin_fetch(source, Wanted::ChangedUsers, self.now_ms);
         }
         self.sharing.refusal.take_if(|(_, retry_ms)| self.now_ms >= *retry_ms + SILENCE_MS);
-        let Some(Fetch { address, wanted, content, stage: Stage::Asking { ask_ms, heard_ms }, .. }) =
+        let Some(Fetch { address, wanted, since, content, stage: Stage::Asking { ask_ms, heard_ms }, .. }) =
             &mut self.sharing.fetch
         else {
             return;
@@ -222,13 +259,25 @@ impl GroupCluster {
             self.sharing.fetch = None;
         } else if self.now_ms >= *ask_ms {
             *ask_ms = self.now_ms + REPEAT_MS;
-            let (to, request) = (address.clone(), Body::Get { wanted: *wanted, offset: content.len() as u64 });
+            let (to, request) =
+                (address.clone(), Body::Get { wanted: *wanted, offset: content.len() as u64, since: Some(*since) });
             self.send(&to, request);
         }
     }
 
+    /// Moves the cursor to the end for each group that has the same changes as this one.
+    fn skip_included_amendments(&mut self) {
+        let mut merged = std::mem::take(&mut self.sharing.merged);
+        merged.retain(|group, _| self.directory.get(*group).is_some());
+        let own = self.sharing.own.changes();
+        for entry in self.others().filter(|entry| own.is_some() && entry.inventory.users.changes() == own) {
+            merged.entry(entry.summary.group()).or_default().end = entry.inventory.end.unwrap_or_default();
+        }
+        self.sharing.merged = merged;
+    }
+
     fn may_fetch(&self) -> bool {
-        self.sharing.own.state != UsersState::Unknown
+        self.sharing.own != UsersState::Unknown
             && self.sharing.refusal.as_ref().is_none_or(|(_, retry_ms)| self.now_ms >= *retry_ms)
     }
 
@@ -240,9 +289,9 @@ impl GroupCluster {
 
     pub(super) fn may_lack_changes_of(&self, entry: &Entry) -> bool {
         let Sharing { own, included, .. } = &self.sharing;
-        let is_included = |changes| changes == 0 || own.state.changes() == Some(changes) || included.contains(&changes);
+        let is_included = |changes| changes == 0 || own.changes() == Some(changes) || included.contains(&changes);
         let theirs = entry.inventory.users;
-        own.state.may_be_shared() && theirs.may_be_shared() && !theirs.changes().is_some_and(is_included)
+        own.may_be_shared() && theirs.may_be_shared() && !theirs.changes().is_some_and(is_included)
     }
 
     /// Copies those of the `wanted` documents that group `source` shares with this one. Returns the outcome once there is
@@ -253,7 +302,7 @@ impl GroupCluster {
             UsersState::Unknown => return None,
             UsersState::EarlierRelease => return Some(Ok(())),
             UsersState::NotShared => false,
-            UsersState::Confirmed { .. } => self.sharing.own.state.may_be_shared(),
+            UsersState::Confirmed { .. } => self.sharing.own.may_be_shared(),
         };
         let mut wanted = wanted.iter().filter(|wanted| shares_users || **wanted != Wanted::AllUsers);
         let inherited = &mut self.sharing.inherited;

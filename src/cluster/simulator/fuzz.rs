@@ -17,9 +17,9 @@ use crate::slots::Ranges;
 use crate::slots::{CoreEndpoint, SLOTS};
 use crate::types::rng::Rng;
 
-struct InputGenerator {
-    rng: Rng,
-    ids: Vec<NodeId>,
+pub(super) struct InputGenerator {
+    pub rng: Rng,
+    pub ids: Vec<NodeId>,
 }
 
 impl InputGenerator {
@@ -70,7 +70,7 @@ impl InputGenerator {
         }
     }
 
-    fn frame(&mut self, sender: NodeId) -> Vec<u8> {
+    pub(super) fn frame(&mut self, sender: NodeId) -> Vec<u8> {
         let header = Header {
             sender,
             current_epoch: self.epoch(),
@@ -110,7 +110,7 @@ impl InputGenerator {
         frame.into()
     }
 
-    fn command(&mut self) -> String {
+    pub(super) fn command(&mut self) -> String {
         let lines = "setslot 7 node ID,setslot 7 importing ID,setslot 7 migrating ID,replicate ID,replicate no one,forget ID,failover,failover takeover,\
                      failover force,delslots 7,addslots 7,flushslots,meet 10.0.0.2 6379,bumpepoch,slots,shards,links,info,replicas ID";
         let line = if self.rng.below(100) == 0 { "reset" } else { self.pick(&lines.split(',').collect::<Vec<_>>()) };

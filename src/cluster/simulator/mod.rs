@@ -6,6 +6,7 @@
 mod deployment;
 mod empty_restarts;
 mod fuzz;
+pub(crate) mod fuzz_entries;
 mod operations;
 mod redis_model;
 mod scenarios;

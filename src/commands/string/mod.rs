@@ -43,7 +43,7 @@ fn new_string<'a>(args: &Args<'a>, i: usize) -> NewStr<'a> {
 }
 
 /// Writes a stored string as a reply.
-#[inline]
+#[inline(always)]
 fn write_string(out: &mut Writer<'_>, value: StrOrStub<'_>) {
     match value {
         StrOrStub::Str(StrRef::Int(n)) => out.bulk_int(n),
@@ -75,7 +75,7 @@ fn delete(ctx: &mut Ctx<'_>, key: &[u8]) -> bool {
 }
 
 /// Replies with the string at `key`, or null. Returns whether the key exists.
-#[inline]
+#[inline(always)]
 fn reply_with_string(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
     match ctx.keys.string_or_stub(key)? {
         Some(value) => {

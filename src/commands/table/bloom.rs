@@ -25,7 +25,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .acl(Acl::FAST)
         .keys(&[first(RO)]),
-    command("bf.debug", -1, bloom::debug)
+    // RedisBloom states -1, which does not cover the key.
+    command("bf.debug", -2, bloom::debug)
         .about("1.0.0", "O(N) for N sub-filters.", "Describes the sub-filters of a Bloom filter.")
         .syntax("key")
         .flags(READ_FAST)

@@ -277,3 +277,9 @@ fn compatibility_lists_every_command_once() {
     names.dedup();
     assert_eq!(names.len(), rows.len());
 }
+
+#[test]
+#[should_panic(expected = "the arity admits a call without its keys")]
+fn an_arity_must_cover_the_keys() {
+    Command::new("short", -1, Group::String, Handler::Container).keys(const { &[first(RO)] });
+}

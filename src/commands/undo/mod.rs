@@ -51,13 +51,20 @@ impl PlannedWrite<'_> {
         }
     }
 
+    /// Returns whether the command changes a string in place, instead of replacing, moving or removing it.
+    #[inline]
+    pub(crate) fn edits_string(&self) -> bool {
+        matches!(self.name, "append" | "setrange" | "setbit" | "bitfield")
+    }
+
     fn changes_only_expiry(&self) -> bool {
         let form = match self.name {
             "expire" => TimeForm::Seconds,
             "pexpire" => TimeForm::Millis,
             "expireat" => TimeForm::AtSeconds,
             "pexpireat" => TimeForm::AtMillis,
-            name => return name == "persist",
+            // SETNX and MSETNX change nothing in a key that exists.
+            name => return matches!(name, "persist" | "setnx" | "msetnx"),
         };
         let at_ms = parse_i64(self.args.get(2)).and_then(|amount| form.at_ms(amount, self.now_ms));
         at_ms.is_some_and(|at_ms| at_ms > self.now_ms as i64)

@@ -1,7 +1,8 @@
 use super::*;
+use crate::base::memory::thread_bytes;
 use crate::commands::table;
 use crate::commands::testing::Node;
-use crate::keyspace::UndoLog;
+use crate::keyspace::{UndoCost, UndoLog};
 use crate::resp::OwnedArgs;
 use crate::types::rng::Rng;
 
@@ -17,7 +18,8 @@ struct Case {
     refused: &'static str,
 }
 
-const EXPIRIES: &str = "expire k 1@,pexpire k 1@ gt,expireat k 1900000@00,pexpireat k 190000000000@,persist k";
+const EXPIRIES: &str = "expire k 1@,pexpire k 1@ gt,expireat k 1900000@00,pexpireat k 190000000000@,persist k,\
+    setnx k @,msetnx l @ k @";
 
 const CASES: [Case; 5] = [
     Case {
@@ -125,4 +127,45 @@ fn a_full_log_saves_nothing_more() {
     let (mut node, mut log) = (Node::new(), UndoLog::default());
     node.run(&format!("hset k long {} short v", "v".repeat(100_000)));
     assert_eq!([(); 3].map(|()| save(&node, &mut log, "hdel k long")), [true, true, false]);
+}
+
+#[test]
+fn a_write_to_a_stream_with_a_before_image_copies_little() {
+    for (fill, write) in [
+        ("xadd k 2-@ f v", "xdel k 2-7"),
+        ("xadd k 2-@ f v,xreadgroup group g c streams k >", "xack k g 2-7"),
+        ("xgroup createconsumer k g c@", "xreadgroup group g new streams k >"),
+        ("xgroup createconsumer k g c@", "xgroup delconsumer k g c7"),
+        ("xgroup create k g@ 0", "xgroup destroy k g7"),
+        ("xidmprecord k p@ i 1-0", "xidmprecord k new i 1-0"),
+        ("xidmprecord k p @ 1-0", "xidmprecord k p new 1-0"),
+    ] {
+        let [small, large] = [100, 10_000].map(|size| {
+            let mut node = Node::new();
+            run_each(&mut node, &format!("xadd k 1 f v,xcfgset k idmp-maxsize 10000,xgroup create k g 0,{fill}"), size);
+            let (old, hash) = (node.run("dump k"), node.keyspace.hasher().hash(b"k"));
+            let before = thread_bytes();
+            let image = node.keyspace.before_image(0, hash, b"k", UndoCost::Collection).unwrap();
+            node.run(write);
+            let copied = thread_bytes() - before;
+            assert!(node.run("dump k") != old, "{write}");
+            node.keyspace.restore(image);
+            assert!(node.run("dump k") == old, "{write}");
+            copied
+        });
+        assert!(large <= 3 * small, "{write} copies {small} bytes, and {large} at 100 times the size");
+    }
+}
+
+#[test]
+fn a_long_string_has_one_owner_after_its_rename_is_undone() {
+    let mut node = Node::new();
+    node.run("setrange k 1000000 x");
+    let hasher = node.keyspace.hasher().clone();
+    let images = [b"k", b"l"].map(|key| node.keyspace.before_image(0, hasher.hash(key), key, UndoCost::Collection));
+    node.run("rename k l");
+    assert!(node.keyspace.shares_long_string(0, hasher.hash(b"l"), b"l"));
+    images.into_iter().for_each(|image| node.keyspace.restore(image.unwrap()));
+    assert!(!node.keyspace.shares_long_string(0, hasher.hash(b"k"), b"k"));
+    assert_eq!(node.ask("strlen k"), ":1000001\r\n");
 }

@@ -150,7 +150,7 @@ impl GroupSide {
         })))
     }
 
-    /// Returns the group's users, with which the shards must start, as lines of ACL LIST.
+    /// Returns the group's users, with which the shards must start, in the form of `acl/list.rs`.
     pub(crate) fn users(&self) -> Option<&[u8]> {
         self.catalog.users()
     }
@@ -446,6 +446,7 @@ impl ControlExecutor {
                 state_file::FILE_NAME
             );
         }
+        group.catalog.close();
         if let Some(ports) = &group.ports {
             ports.close();
         }

@@ -1,11 +1,18 @@
 //! One document of the catalog: its version, its content, and the form of its file.
+//!
+//! A file is a sequence of *records*. Each has a line with a version, the bytes that this version adds to the content, and a
+//! checksum of both. Releases up to 0.5.0 read only a single record of the plain form, and take any other file for damaged.
 
+use super::user_list;
 use crate::group::wire::{Wire, wire_enum, wire_struct};
 
-/// The largest document. It is written whole after each change, and copied whole after the first change of each epoch.
+/// The largest document. Each member keeps it in memory.
 pub const MAX_DOCUMENT_BYTES: usize = 16 << 20;
+/// A disk writes a file of this size in one block, so replacing it costs little more than appending to it.
+pub(crate) const SMALL_FILE_BYTES: usize = 4096;
 
-const FILE_MAGIC: &str = "basalt-catalog-1 ";
+const PLAIN_MAGIC: &str = "basalt-catalog-1 ";
+const RECORD_MAGIC: &str = "basalt-catalog-2 ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
@@ -19,6 +26,14 @@ wire_enum!(Topic { "logins" => Logins {}, "users" => Users {}, "scripts" => Scri
 impl Topic {
     /// All topics, indexed by their number.
     pub(crate) const ALL: [Topic; 3] = [Topic::Logins, Topic::Users, Topic::Scripts];
+
+    /// Returns the form of `content` that releases up to 0.5.0 understand, if it differs. It has the same length.
+    pub(crate) fn plain_form(self, content: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Topic::Users => user_list::blank_outdated_lines(content),
+            Topic::Logins | Topic::Scripts => None,
+        }
+    }
 }
 
 /// Orders the epochs of a group, also across forced recoveries.
@@ -30,7 +45,7 @@ pub(super) struct Term {
 }
 wire_struct!(Term { recoveries, tag, epoch });
 
-/// Names a content. Within one edition a document only grows. The default is that of a document never written.
+/// Names a content. Within one edition its plain form only grows. The default is that of a document never written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Version {
     pub(super) term: Term,
@@ -40,9 +55,8 @@ pub(crate) struct Version {
 wire_struct!(Version { term, edition, bytes });
 
 impl Version {
-    /// Returns the length of this version's content if `later` starts with that content, and 0 otherwise.
-    pub(crate) fn bytes_kept_by(self, later: Version) -> usize {
-        if self.is_prefix_of(later) { self.bytes as usize } else { 0 }
+    pub(super) fn may_be_prefix_of(self, later: Version) -> bool {
+        self <= later && self.bytes <= later.bytes
     }
 
     pub(super) fn is_prefix_of(self, later: Version) -> bool {
@@ -61,28 +75,32 @@ impl Document {
         self.version != Version::default()
     }
 
-    pub(super) fn begin_edition(&mut self, term: Term) {
-        let edition = self.version.edition + 1;
-        self.version = Version { term, edition, bytes: self.content.len() as u64 };
-    }
-
-    /// Returns the file: a line with the version, the content, and a checksum of both.
+    /// Returns the file for a content that is in its plain form.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut head = FILE_MAGIC.to_owned();
-        self.version.write(&mut head);
-        let mut file = [head.as_bytes(), b"\n", &self.content].concat();
-        file.extend(checksum(&file).into_bytes());
-        file
+        record(PLAIN_MAGIC, self.version, &self.content)
     }
 
-    /// Returns `None` if the file is damaged.
-    pub(crate) fn decode(file: &[u8]) -> Option<Document> {
-        let (checked, sum) = file.split_at(file.len().checked_sub(checksum(b"").len())?);
-        let mut parts = checked.strip_prefix(FILE_MAGIC.as_bytes())?.splitn(2, |byte| *byte == b'\n');
-        let version = Version::read(&mut std::str::from_utf8(parts.next()?).ok()?.split_ascii_whitespace())?;
-        let content = parts.next()?.to_vec();
-        let is_whole = sum == checksum(checked).as_bytes() && version.bytes == content.len() as u64;
-        is_whole.then_some(Document { version, content })
+    /// Reads the records before the first torn or damaged one. Also returns their length in the file.
+    pub(crate) fn decode(file: &[u8]) -> Option<(Document, usize)> {
+        let mut document = Document::default();
+        let mut used = document.add_record(file)?;
+        while let Some(length) = document.add_record(&file[used..]) {
+            used += length;
+        }
+        Some((document, used))
+    }
+
+    /// Applies the record at the start of `file`, and returns its length.
+    fn add_record(&mut self, file: &[u8]) -> Option<usize> {
+        let head = str::from_utf8(file.split_inclusive(|byte| *byte == b'\n').next()?).ok()?;
+        let words = head.strip_prefix(PLAIN_MAGIC).or_else(|| head.strip_prefix(RECORD_MAGIC))?;
+        let version =
+            Version::read(&mut words.split_ascii_whitespace()).filter(|new| self.version.may_be_prefix_of(*new))?;
+        let (checked, rest) = file.split_at_checked(head.len() + (version.bytes - self.version.bytes) as usize)?;
+        let after = rest.strip_prefix(checksum(checked).as_bytes())?;
+        self.version = version;
+        self.content.extend_from_slice(&checked[head.len()..]);
+        Some(file.len() - after.len())
     }
 
     /// Iterates over the addresses and digests in a document of [`Topic::Logins`].
@@ -91,7 +109,20 @@ impl Document {
     }
 }
 
-fn checksum(bytes: &[u8]) -> String {
+/// Returns the record that brings a file to `version`, whose content has the further bytes `added`.
+pub(crate) fn encode_record(version: Version, added: &[u8]) -> Vec<u8> {
+    record(RECORD_MAGIC, version, added)
+}
+
+fn record(magic: &str, version: Version, added: &[u8]) -> Vec<u8> {
+    let mut head = magic.to_owned();
+    version.write(&mut head);
+    let mut record = [head.as_bytes(), b"\n", added].concat();
+    record.extend(checksum(&record).into_bytes());
+    record
+}
+
+pub(super) fn checksum(bytes: &[u8]) -> String {
     let mut digest = crc64fast::Digest::new();
     digest.write(bytes);
     format!("\n{:016x}\n", digest.sum64())

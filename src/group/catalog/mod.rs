@@ -5,6 +5,8 @@
 //! later version from any member that has one. Nothing enters the replication stream or the data files, so a member
 //! has its users before it loads or copies any data, and other replicas never see them.
 //!
+//! A small change is appended to its document, and only those bytes are copied ([`shelf`]), saved and applied.
+//!
 //! Invariants
 //! - A write is confirmed only by a majority that has it and knows no later epoch.
 //! - A new primary takes its role only after a majority has announced its versions in the new epoch, and it has the
@@ -14,12 +16,15 @@
 //!   until it has them again, or has the latest of a serving primary or of all voters.
 //! - An announcement precedes the first beacon on a link. A member that is up and has sent none has no catalog.
 //!
-//! Knows nothing about sockets, files, or the form of users and scripts.
+//! Knows nothing about sockets, files, ACL rules or the form of scripts.
 
 mod document;
 mod events;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_entries;
 mod note;
 mod roster;
+mod shelf;
 #[cfg(test)]
 mod tests;
 mod user_list;
@@ -29,9 +34,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem::{replace, take};
 
 pub use document::MAX_DOCUMENT_BYTES;
-pub(crate) use document::{Document, Topic, Version};
+pub(crate) use document::{Document, SMALL_FILE_BYTES, Topic, Version, encode_record};
 pub(crate) use note::{Hex, Note};
 pub(crate) use roster::{Roster, SavedUsers};
+pub(crate) use shelf::Cursor;
 pub use user_list::MAX_DELETED_USERS;
 pub(crate) use user_list::{UserList, UserName};
 
@@ -40,15 +46,12 @@ use document::Term;
 use events::Events;
 use note::{Announcement, Body, Progress};
 use roster::Seat;
+use shelf::{Offer, Shelf};
 
 /// How long a change of users or of keyspace events waits for a member that is up but not needed.
 pub const STRAGGLER_WAIT_MS: u64 = 1000;
 /// How long a change waits for a majority.
 pub const MAJORITY_WAIT_MS: u64 = 10_000;
-/// The most content in one note. One part per topic is in flight, so beacons never queue for long.
-const PART_BYTES: usize = 16 << 10;
-/// The delay before an unanswered request for a part is repeated.
-const RETRY_MS: u64 = 250;
 
 #[derive(Default)]
 pub(crate) struct Catalog {
@@ -73,28 +76,6 @@ pub(crate) struct Catalog {
     lost_users: Option<Version>,
     has_input: bool,
     outbox: Vec<(String, Body)>,
-}
-
-#[derive(Default)]
-struct Shelf {
-    document: Document,
-    applied: Version,
-    saved: Version,
-    transfer: Option<Transfer>,
-}
-
-/// A copy in progress. It replaces the document's content from offset `start` on.
-struct Transfer {
-    target: Version,
-    start: usize,
-    bytes: Vec<u8>,
-    ask_ms: u64,
-}
-
-impl Transfer {
-    fn offset(&self) -> u64 {
-        (self.start + self.bytes.len()) as u64
-    }
 }
 
 pub(crate) enum Edit {
@@ -136,12 +117,22 @@ impl Catalog {
         let is_lost =
             shares_users && roster.group.is_some() && documents[Topic::Users as usize].version < roster.recorded_users;
         let lost_users = is_lost.then_some(roster.recorded_users);
-        let shelves = documents.map(|document| Shelf { saved: document.version, document, ..Shelf::default() });
+        let shelves = documents.map(Shelf::new);
         Catalog { shares_users, shelves, lost_users, ..Catalog::default() }
     }
 
     pub(crate) fn document(&self, topic: Topic) -> &Document {
-        &self.shelves[topic as usize].document
+        self.shelves[topic as usize].document()
+    }
+
+    /// Returns the cursor of a reader that has the whole document.
+    pub(crate) fn end(&self, topic: Topic) -> Cursor {
+        self.shelves[topic as usize].end()
+    }
+
+    /// Moves `cursor` to the end of a document. Returns the offset of the bytes that it has passed.
+    pub(crate) fn advance(&self, topic: Topic, cursor: &mut Cursor) -> usize {
+        replace(cursor, self.end(topic)).offset_in(*cursor)
     }
 
     /// Returns the version that is in effect, if the document has a later one.
@@ -213,17 +204,12 @@ impl Catalog {
                 }
             }
             Body::Repeat => self.announced_to = None,
-            Body::Get { topic, version, offset } => {
-                let document = self.document(topic);
-                if version.is_prefix_of(document.version)
-                    && let Some(rest) = document.content.get(offset as usize..version.bytes as usize)
-                {
-                    let bytes = Hex(rest[..rest.len().min(PART_BYTES)].to_vec());
-                    self.outbox.push((from, Body::Part { topic, version, offset, bytes }));
-                }
+            Body::Get { topic, version, offset, is_raw } => {
+                let part = self.shelves[topic as usize].part(topic, version, offset, is_raw);
+                self.outbox.extend(part.map(|part| (from, part)));
             }
-            Body::Part { topic, version, offset, bytes } => {
-                self.shelves[topic as usize].on_part(version, offset, &bytes.0);
+            Body::Part { topic, version, offset, bytes, is_raw } => {
+                self.shelves[topic as usize].on_part(version, offset, &bytes.0, is_raw);
             }
         }
     }
@@ -242,22 +228,15 @@ impl Catalog {
         if topic == Topic::Users && !self.is_sharing_users(roster) {
             return Err(Refusal::NoMajority);
         }
-        let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
+        let shelf = &mut self.shelves[topic as usize];
         match edit {
-            Edit::Replace(content) if content.len() <= MAX_DOCUMENT_BYTES => {
-                document.content = content;
-                document.begin_edition(roster.term);
-            }
-            Edit::Append(more) if document.content.len() + more.len() <= MAX_DOCUMENT_BYTES => {
-                if document.version.term < roster.term {
-                    document.begin_edition(roster.term);
-                }
-                document.content.extend(more);
-                document.version.bytes = document.content.len() as u64;
+            Edit::Replace(content) if content.len() <= MAX_DOCUMENT_BYTES => shelf.replace(roster.term, content),
+            Edit::Append(more) if shelf.document().content.len() + more.len() <= MAX_DOCUMENT_BYTES => {
+                shelf.append(topic, roster.term, &more);
             }
             Edit::Replace(_) | Edit::Append(_) => return Err(Refusal::TooLarge),
         }
-        (*transfer, self.has_input) = (None, true);
+        self.has_input = true;
         Ok(self.receipt(roster, topic, now_ms))
     }
 
@@ -270,7 +249,7 @@ impl Catalog {
     pub(crate) fn step(&mut self, roster: &Roster<'_>, now_ms: u64) -> Vec<(String, Note)> {
         let hash = Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(roster));
         let has_new_roster = replace(&mut self.announced_to, hash) != hash;
-        let is_copying = self.shelves.iter().any(|shelf| shelf.transfer.is_some());
+        let is_copying = self.shelves.iter().any(Shelf::is_copying);
         if !take(&mut self.has_input) && !has_new_roster && !is_copying {
             return Vec::new();
         }
@@ -278,7 +257,7 @@ impl Catalog {
             self.peers.retain(|address, _| roster.seats.iter().any(|seat| seat.address == address));
         }
         if roster.group.is_some() && self.early_source.take().is_some_and(|source| Some(source) != roster.group) {
-            self.shelves.iter_mut().for_each(|shelf| (shelf.document, shelf.transfer) = Default::default());
+            self.shelves.iter_mut().for_each(|shelf| shelf.set(Document::default()));
         }
         let mut has_changed = self.update_announcement(roster);
         self.lost_users = self.lost_users.filter(|lost| !self.has_recovered(roster, *lost));
@@ -321,8 +300,12 @@ impl Catalog {
             let is_hopeless = !is_users && !roster.is_majority(|_| true);
             return (is_hopeless || receipt.is_older_than(MAJORITY_WAIT_MS, now_ms)).then_some(false);
         }
-        let is_awaited = |progress: Progress| (self.overdue..version).contains(&progress.applied);
-        if is_users && roster.seats.iter().any(|seat| self.progress_of(seat, topic).is_some_and(is_awaited)) {
+        let is_awaited = |state: &Announcement| {
+            // A member without digests begins its copy anew at each change, so it cannot catch up unless changes wait.
+            let copies_all = |progress: Progress| state.digests.is_empty() && progress.held < version;
+            state.progress(topic).is_some_and(|it| (self.overdue..version).contains(&it.applied) || copies_all(it))
+        };
+        if is_users && roster.seats.iter().any(|seat| self.announcement_of(seat).is_some_and(is_awaited)) {
             if !receipt.is_older_than(STRAGGLER_WAIT_MS, now_ms) {
                 return None;
             }
@@ -335,7 +318,7 @@ impl Catalog {
     pub(crate) fn may_write(&self, roster: &Roster<'_>) -> bool {
         roster.leads
             && self.writes_in == Some(roster.term)
-            && self.shelves.iter().all(|shelf| shelf.document.version.term <= roster.term)
+            && self.shelves.iter().all(|shelf| shelf.document().version.term <= roster.term)
     }
 
     /// Returns the announcement of a member that is up.
@@ -351,10 +334,10 @@ impl Catalog {
     /// Returns whether the announcement has changed.
     fn update_announcement(&mut self, roster: &Roster<'_>) -> bool {
         let progress = |topic: Topic| {
-            let Shelf { ref document, applied, saved, .. } = self.shelves[topic as usize];
+            let Shelf { applied, saved, .. } = self.shelves[topic as usize];
             let saved = if topic == Topic::Users { saved.min(roster.recorded_users) } else { saved };
             let is_shared = self.shares_users || topic == Topic::Scripts;
-            is_shared.then_some(Progress { held: document.version, applied, saved })
+            is_shared.then_some(Progress { held: self.document(topic).version, applied, saved })
         };
         let new = Announcement {
             group: roster.group.unwrap_or(0),
@@ -363,6 +346,7 @@ impl Catalog {
             login: self.login.clone(),
             topics: Topic::ALL.map(progress).to_vec(),
             events: Some(Box::new(self.events.latest().clone())),
+            digests: self.shelves.iter().map(Shelf::digest).collect(),
         };
         replace(&mut self.own, new) != self.own
     }
@@ -401,16 +385,14 @@ impl Catalog {
             Some(format!("{} {}\n", seat.address, login?))
         };
         let content = roster.seats.iter().filter_map(line).collect::<String>().into_bytes();
-        let document = &mut self.shelves[Topic::Logins as usize].document;
-        if document.content != content {
-            document.content = content;
-            document.begin_edition(roster.term);
+        if self.document(Topic::Logins).content != content {
+            self.shelves[Topic::Logins as usize].replace(roster.term, content);
         }
     }
 
-    /// Returns a member with a later version, and that version. A member that is not up qualifies too, because it may
+    /// Returns a member with a later version, and its offer. A member that is not up qualifies too, because it may
     /// be unable to log in here until this node has its documents.
-    fn source(&self, roster: &Roster<'_>, topic: Topic) -> Option<(String, Version)> {
+    fn source(&self, roster: &Roster<'_>, topic: Topic) -> Option<(String, Offer)> {
         let is_author = self.may_write(roster) && self.document(topic).version.term == roster.term;
         let own = self.own.progress(topic).filter(|_| !is_author)?.held;
         let offers = self.peers.iter().filter_map(|(address, (_, state))| {
@@ -418,40 +400,17 @@ impl Catalog {
             let is_up = roster.seats.iter().any(|seat| seat.run == Some(state.run));
             let is_valid = roster.group.or(self.early_source).is_none_or(|own| own == state.group)
                 && held.bytes <= MAX_DOCUMENT_BYTES as u64;
-            (is_valid && held > own).then_some((is_up, held, address))
+            (is_valid && held > own).then_some((is_up, held, state.digests.get(topic as usize).copied(), address))
         });
-        offers.max().map(|(_, held, address)| (address.clone(), held))
+        offers.max().map(|(_, version, digest, address)| (address.clone(), Offer { version, digest }))
     }
 
     /// Starts, continues or abandons the copy of a document.
     fn copy(&mut self, roster: &Roster<'_>, topic: Topic, now_ms: u64) {
-        let source = self.source(roster, topic);
-        let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
-        transfer.take_if(|transfer| source.as_ref().is_none_or(|(_, held)| !transfer.target.is_prefix_of(*held)));
-        let Some((address, target)) = source else { return };
+        let (address, offer) = self.source(roster, topic).unzip();
+        let request = self.shelves[topic as usize].copy(topic, offer, now_ms);
+        let Some(address) = address else { return };
         self.early_source = self.peers.get(&address).map(|(_, state)| state.group).filter(|_| roster.group.is_none());
-        let start = document.version.bytes_kept_by(target);
-        let transfer = transfer.get_or_insert(Transfer { target, start, bytes: Vec::new(), ask_ms: 0 });
-        if now_ms >= transfer.ask_ms {
-            transfer.ask_ms = now_ms + RETRY_MS;
-            self.outbox.push((address, Body::Get { topic, version: transfer.target, offset: transfer.offset() }));
-        }
-    }
-}
-
-impl Shelf {
-    fn on_part(&mut self, version: Version, offset: u64, bytes: &[u8]) {
-        let Some(transfer) = &mut self.transfer else { return };
-        if (transfer.target, transfer.offset()) != (version, offset) || offset + bytes.len() as u64 > version.bytes {
-            return;
-        }
-        transfer.bytes.extend_from_slice(bytes);
-        transfer.ask_ms = 0;
-        if let Some(whole) = self.transfer.take_if(|transfer| transfer.offset() == version.bytes) {
-            self.document.content.truncate(whole.start);
-            self.document.content.extend(whole.bytes);
-            self.document.content.shrink_to(2 * self.document.content.len());
-            self.document.version = version;
-        }
+        self.outbox.extend(request.map(|request| (address, request)));
     }
 }

@@ -29,19 +29,22 @@ pub(super) enum Body {
         topic: Topic,
         version: Version,
         offset: u64,
+        /// Asks for the content as it is stored, not for its plain form. The sender checks it against a digest.
+        is_raw: bool,
     },
     Part {
         topic: Topic,
         version: Version,
         offset: u64,
         bytes: Hex,
+        is_raw: bool,
     },
 }
 wire_enum!(Body {
     "have" => Have { serial, state },
     "repeat" => Repeat {},
-    "get" => Get { topic, version, offset },
-    "part" => Part { topic, version, offset, bytes },
+    "get" => Get { topic, version, offset; is_raw },
+    "part" => Part { topic, version, offset, bytes; is_raw },
 });
 
 impl Note {
@@ -68,8 +71,10 @@ pub(super) struct Announcement {
     pub topics: Vec<Option<Progress>>,
     /// `None` from an earlier version, which keeps its own `notify-keyspace-events`.
     pub events: Option<Box<EventsChange>>,
+    /// The digests of the held contents, indexed by topic. Empty from releases up to 0.5.0.
+    pub digests: Vec<u64>,
 }
-wire_struct!(Announcement { group, run, term, login, topics; events });
+wire_struct!(Announcement { group, run, term, login, topics; events, digests });
 
 impl Announcement {
     pub(super) fn progress(&self, topic: Topic) -> Option<Progress> {

@@ -1,5 +1,6 @@
 //! Three catalogs that learn of epochs late, over links that delay and lose notes.
 
+use super::shelf::{PART_BYTES, RETRY_MS};
 use super::*;
 use crate::group::Message;
 use crate::types::rng::Rng;
@@ -15,6 +16,9 @@ struct World {
     /// Whether each member applies and saves its documents.
     works: [bool; 3],
     in_flight: Vec<(usize, String)>,
+    /// The member that knows no digests, like releases up to 0.5.0.
+    earlier: Option<usize>,
+    delivered_bytes: usize,
     link: u64,
     now_ms: u64,
 }
@@ -23,8 +27,17 @@ impl World {
     fn new() -> World {
         let members = [(); 3].map(|()| Catalog::new(true, Default::default(), &Roster::default()));
         let in_flight = Vec::new();
-        let mut world =
-            World { members, epochs: [3; 3], absent: None, works: [true; 3], in_flight, link: 0, now_ms: 0 };
+        let mut world = World {
+            members,
+            epochs: [3; 3],
+            absent: None,
+            works: [true; 3],
+            in_flight,
+            earlier: None,
+            delivered_bytes: 0,
+            link: 0,
+            now_ms: 0,
+        };
         world.settle();
         world
     }
@@ -68,7 +81,14 @@ impl World {
     fn deliver(&mut self, index: usize) {
         let (to, line) = self.in_flight.remove(index);
         assert!(matches!(Message::decode(&line), Some(Message::HandOver { .. })), "{line}");
-        self.members[to].on_note(Note::decode(&line).expect("a note"));
+        self.delivered_bytes += line.len();
+        let mut note = Note::decode(&line).expect("a note");
+        if let Body::Have { state, .. } = &mut note.body
+            && self.earlier.is_some_and(|earlier| earlier == to || ADDRESSES[earlier] == note.from)
+        {
+            state.digests.clear();
+        }
+        self.members[to].on_note(note);
         self.step(to);
     }
 
@@ -106,7 +126,14 @@ fn no_confirmed_write_is_lost_and_all_members_converge() {
                 1 => (world.absent, world.link) = ((below(2) == 0).then_some(member), world.link + 1),
                 2..=5 => world.epochs[member] = latest,
                 6..=10 => {
-                    let written = world.write(member, Edit::Append(turn.to_le_bytes().to_vec()));
+                    let added = turn.to_le_bytes().to_vec();
+                    let edit = match below(4) {
+                        0 => Edit::Replace(
+                            [added, world.members[member].document(Topic::Users).content.clone()].concat(),
+                        ),
+                        _ => Edit::Append(added),
+                    };
+                    let written = world.write(member, edit);
                     open.extend(written.map(|receipt| (member, receipt, turn)));
                 }
                 _ if world.in_flight.is_empty() => {}
@@ -168,15 +195,67 @@ fn a_write_needs_the_primary_a_majority_and_room() {
 
 #[test]
 fn every_cut_and_flip_of_a_file_is_noticed() {
-    let mut document = Document { content: b"user a\nuser b".to_vec(), ..Document::default() };
-    document.begin_edition(Term { recoveries: 1, tag: 1, epoch: 2 });
-    let file = document.encode();
-    assert_eq!(Document::decode(&file), Some(document));
+    let mut shelf = Shelf::default();
+    let mut file = Vec::new();
+    let mut states = Vec::new();
+    for (more, epoch) in [&b"user a\nuser b\n"[..], b"", b"-a\n"].into_iter().zip(2..) {
+        shelf.append(Topic::Users, Term { recoveries: 1, tag: 1, epoch }, more);
+        let document = shelf.document();
+        file.extend(if file.is_empty() { document.encode() } else { encode_record(document.version, more) });
+        states.push((document.clone(), file.len()));
+    }
+    assert_eq!(Document::decode(&file).as_ref(), states.last());
     for at in 0..file.len() {
         let mut flipped = file.clone();
         flipped[at] ^= 1;
-        assert_eq!((Document::decode(&flipped), Document::decode(&file[..at])), (None, None));
+        let before = states.iter().rfind(|(_, end)| *end <= at);
+        assert_eq!((Document::decode(&flipped).as_ref(), Document::decode(&file[..at]).as_ref()), (before, before));
     }
+}
+
+#[test]
+fn only_appended_bytes_travel_even_after_an_absence_and_a_failover() {
+    let mut world = World::new();
+    world.write(0, Edit::Replace(vec![7; 100_000])).expect("the primary");
+    world.settle();
+    for (epoch, absent) in [(3, None), (3, Some(2)), (4, Some(2)), (5, None)] {
+        world.delivered_bytes = 0;
+        world.epochs = [epoch; 3];
+        world.absent = absent;
+        world.settle();
+        world.write(epoch as usize % 3, Edit::Append(vec![1])).expect("the primary");
+        world.settle();
+        assert!(world.delivered_bytes < 10_000, "{}", world.delivered_bytes);
+    }
+    assert!(world.members.iter().all(|member| member.document(Topic::Users).content.ends_with(&[7, 1, 1, 1, 1])));
+}
+
+#[test]
+fn a_deposed_primary_drops_its_unconfirmed_change_whatever_its_length() {
+    for length in 1..=3 {
+        let mut world = World::new();
+        world.write(0, Edit::Append(vec![1; length])).expect("the primary");
+        world.absent = Some(0);
+        world.epochs = [4; 3];
+        world.settle();
+        world.write(1, Edit::Append(vec![2, 2])).expect("the successor");
+        world.absent = None;
+        world.settle();
+        assert!(world.members.iter().all(|member| member.document(Topic::Users).content == [2, 2]));
+    }
+}
+
+#[test]
+fn a_member_of_an_earlier_release_gets_no_amendments() {
+    let mut world = World::new();
+    world.earlier = Some(2);
+    for more in ["user a on\nuser b on\n", "user a off\n", "-b\n"] {
+        world.write(0, Edit::Append(more.into())).expect("the primary");
+        world.settle();
+    }
+    let [first, second, earlier] = world.members.each_ref().map(|member| member.document(Topic::Users));
+    assert_eq!(first, second);
+    assert_eq!((earlier.version, earlier.content.trim_ascii()), (first.version, &b"user a off"[..]));
 }
 
 #[test]
@@ -205,4 +284,24 @@ fn a_confirmed_write_returns_with_the_last_member_that_has_it() {
         world.settle();
     }
     assert!(world.members.iter().all(|member| member.document(Topic::Users).content == [2]));
+}
+
+#[test]
+fn changes_keep_waiting_for_an_earlier_release_that_is_behind() {
+    let mut world = World::new();
+    world.earlier = Some(2);
+    world.link += 1;
+    world.settle();
+    for _ in 0..2 {
+        let receipt = world.write(0, Edit::Append(b"more".to_vec())).expect("a primary");
+        for _ in 0..3 {
+            (0..2).for_each(|member| world.step(member));
+            while let Some(index) = world.in_flight.iter().position(|(to, _)| *to != 2) {
+                world.deliver(index);
+            }
+        }
+        assert_eq!(world.verdict(0, receipt), None);
+        world.now_ms += STRAGGLER_WAIT_MS + 1;
+        assert_eq!(world.verdict(0, receipt), Some(true));
+    }
 }

@@ -26,7 +26,7 @@ pub(crate) fn damage_line(line: &str, dice: &mut Dice) -> String {
 
 /// Returns the members' states during a formation, a change of the members and a failover. Each comes with the messages
 /// that were sent to it next.
-fn samples() -> Vec<(Group, Vec<Message>)> {
+pub(super) fn samples() -> Vec<(Group, Vec<Message>)> {
     let mut world = World::new(1, 3, Persistence::Nothing);
     (0..3).for_each(|host| world.start(host));
     let mut samples = Vec::new();

@@ -157,8 +157,8 @@ fn a_beacon_without_health_is_that_of_a_healthy_member() {
     state.takes_sessions = false;
     let message = Message::Beacon { sent_ms: 1, echo: None, state };
     let line = message.encode();
-    // Earlier versions end before `takes_sessions`, before the profile and the request, or before the health.
-    for later_fields in ["0 \n", "0 0 0 \n", "0 0 0 0 0 0 0 ' 0 0 0 \n"] {
+    // Earlier versions end before the users' digest, `takes_sessions`, the profile and the request, or the health.
+    for later_fields in ["0 \n", "0 0 \n", "0 0 0 0 \n", "0 0 0 0 0 0 0 ' 0 0 0 0 \n"] {
         assert_eq!(Message::decode(line.strip_suffix(later_fields).expect("empty fields")).as_ref(), Some(&message));
     }
 }

@@ -13,6 +13,7 @@ mod data_plane;
 mod disk;
 mod faults;
 mod fuzz;
+pub(crate) mod fuzz_entries;
 mod impairments;
 mod in_cluster;
 mod network;

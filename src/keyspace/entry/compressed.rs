@@ -48,7 +48,7 @@ struct Header {
 impl Entry {
     #[inline]
     pub fn is_compressed(&self) -> bool {
-        Encoding::of(self.header_word()) == Encoding::Compressed
+        Encoding::Compressed.is_in(self.header_word())
     }
 
     /// Returns the bytes of a plain string that is worth an attempt to compress it.

@@ -59,6 +59,15 @@ macro_rules! encodings {
                 }
             }
 
+            /// Returns whether a header word has this encoding. For a string's encoding, that is one comparison.
+            #[inline(always)]
+            pub(super) fn is_in(self, word: u32) -> bool {
+                match self {
+                    $(Self::$string => matches!((word & Self::MASK) >> Self::SHIFT, $string_code $(| $flagged)?),)*
+                    _ => Self::of(word) == self,
+                }
+            }
+
             pub(super) fn packed(kind: Kind) -> Self {
                 match kind {
                     $(Kind::$packed_kind => Self::$packed,)*
@@ -169,7 +178,7 @@ impl<'a> From<NewCollection<'a>> for StoredValue<'a> {
 }
 
 impl<'a> StoredValue<'a> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(value: NewStr<'a>) -> Self {
         match value {
             NewStr::Int(number) => Self::Int(number),
@@ -181,16 +190,18 @@ impl<'a> StoredValue<'a> {
                 }
                 None => Self::Shared(Bytes::copy_from_slice(text)),
             },
-            NewStr::Take(text) => match parse_canonical(&text) {
-                Some(number) => Self::Int(number),
-                None => Self::of(NewStr::Text(text)),
-            },
-            NewStr::Text(text) if text.len() < SHARED_BYTES => {
-                longest::note_string(text.len());
-                Self::InlineOwned(text)
-            }
-            NewStr::Text(text) => Self::Shared(text),
+            NewStr::Take(text) => parse_canonical(&text).map_or_else(|| Self::of_text(text), Self::Int),
+            NewStr::Text(text) => Self::of_text(text),
         }
+    }
+
+    #[inline]
+    fn of_text(text: Bytes) -> Self {
+        if text.len() >= SHARED_BYTES {
+            return Self::Shared(text);
+        }
+        longest::note_string(text.len());
+        Self::InlineOwned(text)
     }
 
     #[inline]

@@ -76,7 +76,7 @@ impl Lengths {
     ///
     /// # Safety
     /// `block` has room for a header of `self.header_bytes()` bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) unsafe fn write(self, block: *mut u8) {
         // With a truncated length, the entry's allocation would later be freed with the wrong size.
         assert!(!self.wide || u32::try_from(self.value).is_ok(), "inline value too long: {} bytes", self.value);
@@ -101,7 +101,7 @@ pub(super) struct EntryLayout {
 }
 
 impl EntryLayout {
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(lengths: Lengths, has_expiry: bool, form: Encoding) -> Self {
         let (key_length, value_length) = (lengths.key, lengths.value);
         let key_at = lengths.key_at(has_expiry);

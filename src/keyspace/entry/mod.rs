@@ -157,6 +157,21 @@ impl Entry {
         EntryLayout::new(self.lengths(), self.has_expiry(), Encoding::of(self.header_word()))
     }
 
+    /// Returns the layout of an entry with an inline string. This common case is much quicker to decode than any layout.
+    #[inline(always)]
+    fn inline_shape(&self) -> Option<EntryLayout> {
+        let is_inline = Encoding::Inline.is_in(self.header_word());
+        is_inline.then(|| EntryLayout::new(self.lengths(), self.has_expiry(), Encoding::Inline))
+    }
+
+    /// Returns the value if it is an inline string.
+    #[inline(always)]
+    pub(super) fn inline_string(&self) -> Option<&[u8]> {
+        let shape = self.inline_shape()?;
+        // SAFETY: the value has this offset and length, and `&self` prevents changes to the allocation.
+        Some(unsafe { std::slice::from_raw_parts(self.block().add(shape.value_at), shape.lengths.value) })
+    }
+
     /// Returns the 14 hash bits stored in the pointer.
     #[inline]
     pub fn tag(&self) -> u16 {
@@ -205,7 +220,7 @@ impl Entry {
     }
 
     /// Returns the earliest expiry among the fields of a hash, the members of a set or the producers of a stream.
-    #[inline]
+    #[inline(always)]
     pub(super) fn field_expiry(&self) -> Option<super::field_expiry::Deadline> {
         let may_have = Encoding::of(self.header_word()).allows_field_expiry();
         if may_have { super::field_expiry::earliest_field_expiry(self.value().warm()?) } else { None }
@@ -220,6 +235,15 @@ impl Entry {
     #[inline]
     pub fn set_clock(&mut self, clock: u32) {
         self.set_header_word(self.header_word() & !CLOCK_MASK | clock & CLOCK_MASK);
+    }
+
+    /// Sets the access clock, if one is given. An LRU clock changes at most once per second, so this usually avoids
+    /// dirtying the entry's cache line.
+    #[inline(always)]
+    pub(super) fn update_clock(&mut self, clock: Option<u32>) {
+        if let Some(clock) = clock.filter(|clock| *clock != self.clock()) {
+            self.set_clock(clock);
+        }
     }
 
     /// Returns whether the entry has the mark by which a running snapshot recognises entries to skip. A new entry has
@@ -290,10 +314,14 @@ impl Entry {
 
     /// Converts a large `BytesMut` string to `Bytes` without copying, so that it can be shared. This must be done
     /// before the entry is lent to another shard.
+    #[inline(always)]
     pub fn share(&mut self) {
-        if Encoding::of(self.header_word()) != Encoding::Growing || self.is_lent() {
-            return;
+        if Encoding::Growing.is_in(self.header_word()) && !self.is_lent() {
+            self.share_growing();
         }
+    }
+
+    fn share_growing(&mut self) {
         let large =
             matches!(self.value(), Held::Warm(ValueRef::Str(StrRef::Inline(text))) if text.len() >= SHARED_BYTES);
         if large && let Ok(StoredValue::Growing(text)) = self.take_value() {
@@ -302,9 +330,15 @@ impl Entry {
     }
 
     /// Sets the entry to a string value with the given expiry. Reuses the allocation if its size class is unchanged.
-    #[inline]
+    #[inline(always)]
     pub fn assign(&mut self, value: NewStr<'_>, expire_at_ms: Option<u64>) {
-        self.replace(StoredValue::of(value), expire_at_ms.is_some());
+        match (StoredValue::of(value), self.inline_shape()) {
+            (StoredValue::Inline(text), Some(old)) => {
+                // SAFETY: `old` is the entry's layout.
+                unsafe { self.replace_from(old, StoredValue::Inline(text), expire_at_ms.is_some()) }
+            }
+            (value, _) => self.replace(value, expire_at_ms.is_some()),
+        }
         self.write_expiry(expire_at_ms);
     }
 
@@ -548,10 +582,18 @@ impl Entry {
     }
 
     /// Replaces the value, and adds or removes the expiry field. If the field is added, the caller must write it.
-    #[inline]
     fn replace(&mut self, value: StoredValue<'_>, with_expiry: bool) {
+        // SAFETY: this is the entry's layout.
+        unsafe { self.replace_from(self.shape(), value, with_expiry) }
+    }
+
+    /// The body of [`Entry::replace`]. Little of it remains in a caller that knows the encodings.
+    ///
+    /// # Safety
+    /// `old` is the entry's current layout.
+    #[inline(always)]
+    unsafe fn replace_from(&mut self, old: EntryLayout, value: StoredValue<'_>, with_expiry: bool) {
         self.assert_not_lent();
-        let old = self.shape();
         let Some(lengths) = old.lengths.with_value(value.inline_length()) else {
             return self.reallocate_wide(value, with_expiry);
         };
@@ -559,7 +601,9 @@ impl Entry {
         // SAFETY: the old value is dropped once. While the key is moved, the allocation is large enough for both the
         // old and the new layout. It has the new size when the header is written.
         unsafe {
-            self.drop_value_in_place(old);
+            if !Encoding::Inline.is_in(self.header_word()) {
+                self.drop_value_in_place(old);
+            }
             if new.size > old.size {
                 self.resize_block(old.size, new.size);
             }
@@ -634,7 +678,7 @@ impl Entry {
     /// # Safety
     /// The entry's allocation has the layout `shape`, which was computed for this value, and holds no value that owns
     /// memory.
-    #[inline]
+    #[inline(always)]
     unsafe fn write_value(&mut self, shape: EntryLayout, value: StoredValue<'_>) {
         let word = self.header_word() & (CLOCK_MASK | MARK_BIT) | (value.encoding() as u32) << Encoding::SHIFT;
         self.set_header_word(word);

@@ -200,9 +200,15 @@ impl Table {
 
     #[inline]
     pub(super) fn find(&self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
-        let segment = self.directory.find(hash.position());
-        let bucket = self.segments.get(segment).find(hash.tag(), key)?;
-        Some(EntryPlace { segment, bucket })
+        self.find_entry(hash, key).map(|(place, _)| place)
+    }
+
+    #[inline(always)]
+    pub(super) fn find_entry(&self, hash: KeyHash, key: &[u8]) -> Option<(EntryPlace, &Entry)> {
+        let number = self.directory.find(hash.position());
+        let segment = self.segments.get(number);
+        let bucket = segment.find(hash.tag(), key)?;
+        Some((EntryPlace { segment: number, bucket }, segment.get(bucket)?))
     }
 
     /// Prefetches the entries of these keys, and calls `on_absent` for those without one. See the `prefetch` module.
@@ -213,22 +219,22 @@ impl Table {
     }
 
     fn prefetch_batch(&self, keys: &[KeyHash], on_absent: &impl Fn(KeyHash)) {
-        let mut segments = [0; prefetch::PREFETCH_BATCH];
-        for (segment, key) in segments.iter_mut().zip(keys) {
-            *segment = self.directory.find(key.position());
-            prefetch::line(self.segments.get(*segment));
+        let segment_of = |key: &KeyHash| self.segments.get(self.directory.find(key.position()));
+        let Some(first) = keys.first().map(segment_of) else { return };
+        let found = &mut [(first, Candidates::default()); prefetch::PREFETCH_BATCH][..keys.len()];
+        for ((segment, _), key) in found.iter_mut().zip(keys) {
+            *segment = segment_of(key);
+            prefetch::line(*segment);
         }
-        for segment in &segments[..keys.len()] {
-            self.segments.get(*segment).prefetch_fingerprints();
+        for (segment, _) in &*found {
+            segment.prefetch_fingerprints();
         }
-        let mut candidates = [Candidates::default(); prefetch::PREFETCH_BATCH];
-        for ((segment, key), candidates) in segments.iter().zip(keys).zip(&mut candidates) {
-            let segment = self.segments.get(*segment);
+        for ((segment, candidates), key) in found.iter_mut().zip(keys) {
             *candidates = segment.candidates(key.tag());
             segment.prefetch_pointers(*candidates);
         }
-        for ((segment, key), candidates) in segments.iter().zip(keys).zip(candidates) {
-            if !self.segments.get(*segment).prefetch_entry(key.tag(), candidates) {
+        for ((segment, candidates), key) in found.iter().zip(keys) {
+            if !segment.prefetch_entry(key.tag(), *candidates) {
                 on_absent(*key);
             }
         }
@@ -367,25 +373,37 @@ impl Table {
         }
     }
 
-    /// Replaces the value and expiry of the entry at `place`.
-    #[inline]
-    pub(super) fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
-        let old = self.entry(place).expire_at_ms();
-        self.entry_mut(place).assign(value, expire_at_ms);
-        self.update_expiry_counts(place, old, expire_at_ms);
+    /// Replaces the value and expiry of the entry at `place`, and its access clock if one is given.
+    #[inline(always)]
+    pub(super) fn assign(
+        &mut self,
+        place: EntryPlace,
+        hash: KeyHash,
+        value: NewStr<'_>,
+        expire_at_ms: Option<u64>,
+        clock: Option<u32>,
+    ) {
+        let entry = self.entry_mut(place);
+        let old = entry.expire_at_ms();
+        let fields = entry.field_expiry();
+        entry.assign(value, expire_at_ms);
+        entry.update_clock(clock);
+        self.field_expiries.note(hash, fields, None);
+        if old != expire_at_ms {
+            self.update_expiry_counts(place, old, expire_at_ms);
+        }
     }
 
     pub(super) fn set_expire_at_ms(&mut self, place: EntryPlace, at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).set_expire_at_ms(at_ms);
-        self.update_expiry_counts(place, old, at_ms);
+        if old != at_ms {
+            self.update_expiry_counts(place, old, at_ms);
+        }
     }
 
     #[inline]
     fn update_expiry_counts(&mut self, place: EntryPlace, old: Option<u64>, new: Option<u64>) {
-        if old == new {
-            return;
-        }
         if let Some(at_ms) = old {
             self.uncount_expiry(place.segment, at_ms);
             self.segments.get_mut(place.segment).forget_expiry(at_ms);

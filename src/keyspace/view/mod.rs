@@ -197,23 +197,20 @@ impl KeyView<'_> {
     }
 
     /// Returns the key's hash, and selects the keyspace that holds the key for subsequent calls.
-    #[inline]
+    #[inline(always)]
     fn hash(&mut self, key: &[u8]) -> KeyHash {
-        let hash = self.find_hash(key);
+        let hash = match self.known {
+            Some((at, length, hash)) if at == key.as_ptr() && length == key.len() => hash,
+            Some(_) | None => self.find_hash(key),
+        };
         if self.is_mixed || !self.space.slots.contains(hash.slot) {
             self.select_keyspace(hash, key);
         }
         hash
     }
 
-    #[inline]
+    #[inline(never)]
     fn find_hash(&mut self, key: &[u8]) -> KeyHash {
-        if let Some((at, length, hash)) = self.known
-            && at == key.as_ptr()
-            && length == key.len()
-        {
-            return hash;
-        }
         if key.len() > MAX_CACHED_KEY_BYTES {
             return self.space.hasher.hash(key);
         }
@@ -282,10 +279,15 @@ impl KeyView<'_> {
     #[inline]
     pub fn event(&mut self, key: &[u8], class: EventClass, name: &'static str) {
         if self.is_watched() {
-            let hash = self.hash(key);
-            let db = self.db;
-            self.space().changes.note(db, hash, key, ChangeKind::Event(class, name));
+            self.record_event(key, class, name);
         }
+    }
+
+    #[inline(never)]
+    fn record_event(&mut self, key: &[u8], class: EventClass, name: &'static str) {
+        let hash = self.hash(key);
+        let db = self.db;
+        self.space().changes.note(db, hash, key, ChangeKind::Event(class, name));
     }
 
     /// Records the creation of the most recently accessed key.
@@ -304,9 +306,9 @@ impl KeyView<'_> {
 
     #[inline(always)]
     fn lookup_hashed(&mut self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
-        let place = self.table().find(hash, key)?;
         let (db, now_ms) = (self.db, self.now.unix_ms);
-        let gone = self.space().remove_if_due(db, place, now_ms);
+        let (place, entry) = self.table().find_entry(hash, key)?;
+        let gone = entry.is_due(now_ms) && self.space().remove_if_due(db, place, now_ms);
         (!gone).then_some(place)
     }
 
@@ -331,15 +333,20 @@ impl KeyView<'_> {
 
     #[inline]
     fn touch_at(&mut self, place: EntryPlace) {
-        if !self.policy.touches {
-            return;
-        }
+        let clock = self.count_access(place);
+        self.table().entry_mut(place).update_clock(clock);
+    }
+
+    /// Counts an access to the entry at `place`, unless the command touches no keys. Returns the entry's next clock.
+    #[inline(always)]
+    fn count_access(&mut self, place: EntryPlace) -> Option<u32> {
+        self.policy.recency_clock(self.now.steady_ms).or_else(|| self.advance_clock(place))
+    }
+
+    #[inline(never)]
+    fn advance_clock(&mut self, place: EntryPlace) -> Option<u32> {
         let clock = self.table().entry(place).clock();
-        let touched = self.space.clock_after_access(self.policy, clock, self.now.steady_ms);
-        // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
-        if touched != clock {
-            self.table().entry_mut(place).set_clock(touched);
-        }
+        self.policy.touches.then(|| self.space.clock_after_access(self.policy, clock, self.now.steady_ms))
     }
 
     /// Returns the access clock for a key that the command creates.
@@ -409,8 +416,10 @@ impl KeyView<'_> {
     /// Stores a string without compressing it, replacing any existing value.
     fn set_plain_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
         let hash = self.hash(key);
-        let Some(place) = self.table().find(hash, key) else { return self.insert(hash, key, value, expiry) };
-        let entry = self.table().entry(place);
+        let Some((place, entry)) = self.table().find_entry(hash, key) else {
+            return self.insert(hash, key, value, expiry);
+        };
+        let is_lent = entry.is_lent();
         let old = entry.expire_at_ms();
         let due = old.is_some_and(|at_ms| is_due(at_ms, self.now.unix_ms));
         let replaced = !due || self.space().expiry_mode != ExpiryMode::Own;
@@ -419,16 +428,14 @@ impl KeyView<'_> {
             Expiry::Keep => old.filter(|_| replaced),
             Expiry::AtMs(at_ms) => Some(at_ms),
         };
-        let (table, place) = self.table_for_write(key, place);
-        let fields = table.entry(place).field_expiry();
-        table.field_expiries.note(hash, fields, None);
-        table.assign(place, value, expire_at_ms);
-        if replaced {
-            self.touch_at(place);
-        } else {
+        let place = if is_lent { self.place_for_write(key, place) } else { place };
+        let clock = if replaced { self.count_access(place) } else { None };
+        let db = self.db;
+        let space = self.space();
+        space.before_change(db, place);
+        space.tables[db].assign(place, hash, value, expire_at_ms, clock);
+        if !replaced {
             // The old key had expired, so this counts as creating a new one.
-            let db = self.db;
-            let space = self.space();
             space.stats.expired += 1;
             space.removals.note(db, key);
             note_expired(&mut space.changes, &space.hasher, db, key);
@@ -439,6 +446,7 @@ impl KeyView<'_> {
         self.record_modification(hash, key);
     }
 
+    #[inline(never)]
     fn insert(&mut self, hash: KeyHash, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
         let expire_at_ms = match expiry {
             Expiry::None | Expiry::Keep => None,

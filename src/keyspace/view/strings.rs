@@ -101,10 +101,11 @@ impl KeyView<'_> {
     /// Counts a read of the string at `place`, and returns its entry.
     #[inline(always)]
     fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), ValueError> {
-        self.touch_at(place);
+        let clock = self.count_access(place);
         let (db, now_ms, policy, home) = (self.db, self.now.steady_ms, self.policy, self.home);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
+        entry.update_clock(clock);
         if entry.kind() != Kind::String {
             return Err(ValueError::WrongType);
         }
@@ -180,9 +181,13 @@ impl KeyView<'_> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn warm_string<'a>(entry: &'a Entry, compressor: &'a mut Compressor) -> StrRef<'a> {
-    if entry.is_compressed() { compressor.read(entry, 0..length_of(entry)).0 } else { entry.string() }
+    match entry.inline_string() {
+        Some(text) => StrRef::Inline(text),
+        None if entry.is_compressed() => compressor.read(entry, 0..length_of(entry)).0,
+        None => entry.string(),
+    }
 }
 
 fn length_of(entry: &Entry) -> usize {

@@ -7,4 +7,4 @@
 pub(super) mod list;
 mod listpack;
 
-pub(super) use listpack::ListpackWriter;
+pub(crate) use listpack::ListpackWriter;

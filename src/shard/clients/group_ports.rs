@@ -4,7 +4,7 @@
 //! - The lock is held only to move values in or out, so no executor waits for a client of those ports.
 //! - Every queue has a limit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem::take;
 use std::os::fd::{OwnedFd, RawFd};
@@ -12,9 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use super::listeners::LISTENER_PRIMARY;
-use crate::acl::{Change, Denial, Users, list};
+use crate::acl::{Change, Denial, User};
 use crate::config::Config;
-use crate::group::short_digest;
 use crate::net;
 use crate::observe::group::GroupStatus;
 use crate::runtime::Signal;
@@ -30,8 +29,8 @@ const MAX_WAITING: usize = 1024;
 pub(crate) struct PortNews {
     pub status: Option<GroupStatus>,
     pub config: Option<Arc<Config>>,
-    /// All users.
-    pub users: Option<Change>,
+    /// The changed users by name, with `None` for a deleted one.
+    pub users: BTreeMap<String, Option<User>>,
     /// The users whose clients must be closed.
     pub killed_users: BTreeSet<String>,
     /// The reply to [`GroupPorts::ask_for_hand_over`].
@@ -85,9 +84,11 @@ impl GroupPorts {
         self.to_ports.raise();
     }
 
-    fn publish_users(&self, users: &Users) {
-        let users = Change { set: users.iter().cloned().collect(), removed: Vec::new() };
-        self.publish(|news| news.users = Some(users));
+    pub(in crate::shard) fn publish_users(&self, change: &Change) {
+        let removed = change.removed.iter().map(|name| (name.clone(), None));
+        let users: Vec<_> =
+            removed.chain(change.set.iter().map(|user| (user.name().to_owned(), Some(user.clone())))).collect();
+        self.publish(|news| news.users.extend(users));
     }
 
     /// Records that the published status is still true. Returns the time of the previous call.
@@ -159,15 +160,6 @@ impl GroupPorts {
 }
 
 impl Env {
-    /// Passes changed users to the group's ports. Users that are not replicated are compared with the other members'.
-    pub(in crate::shard) fn show_users_to_group(&self, users: &Users) {
-        self.group_ports().inspect(|ports| ports.publish_users(users));
-        if self.id == 0 && self.config.group.is_some() && !self.config.replicates_users() {
-            let digest = short_digest(&list::describe(users));
-            self.shared.replication.users_digest.store(digest, Ordering::Relaxed);
-        }
-    }
-
     /// Returns the group's ports if this is the shard that keeps them informed.
     pub(in crate::shard) fn group_ports(&self) -> Option<&GroupPorts> {
         self.shared.process.group_ports.as_deref().filter(|_| self.id == 0)

@@ -200,7 +200,7 @@ impl Shard {
     }
 
     fn housekeep(&mut self, io: &mut ShardIo) {
-        self.env.now = clock::Now::read();
+        self.env.now = self.env.shared.clock.read();
         self.metrics.stats.sample_rates(clock::steady_us());
         self.metrics.stop_overdue_hot_keys(self.env.now.steady_ms);
         self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);

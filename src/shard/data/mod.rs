@@ -46,6 +46,7 @@ use crate::commands::{Ctx, Error, Flags, Outcome};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
+use crate::observe::crash;
 use crate::rdb::{Compression, Dialect};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
@@ -154,6 +155,7 @@ impl Data {
         now: Now,
     ) -> (Outcome, bool) {
         let defers_cold_reads = self.tier.is_some() && self.prepare_tier() && dispatch.is_deferrable(call.id);
+        crash::note_command(call.id);
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
@@ -201,6 +203,7 @@ impl Data {
         now: Now,
         run: impl FnOnce(&mut Ctx<'_>),
     ) -> bool {
+        crash::note_command(call.id);
         self.policy.touches = call.touches;
         let keys = self.keyspace.view_at(call.database, now, &self.policy);
         let mut ctx = Ctx::new(keys, out, self.max_bulk_bytes, &self.encodings);
@@ -215,6 +218,7 @@ impl Data {
 
     /// Calls a read's handler on other keys than this shard's.
     pub(super) fn read_from(&self, keys: KeyView<'_>, call: &Call, args: &Args<'_>, out: Writer<'_>) -> Outcome {
+        crash::note_command(call.id);
         let mut ctx = Ctx::new(keys, out, self.max_bulk_bytes, &self.encodings);
         (ctx.compression, ctx.dialect) = (self.compression, self.dialect);
         (call.handler)(&mut ctx, args)

@@ -22,6 +22,7 @@ use crate::base::{clock, memory};
 use crate::commands::{Ctx, Error};
 use crate::config::Config;
 use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
+use crate::observe::crash;
 use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
@@ -249,9 +250,10 @@ impl Data {
         let stub = self.keyspace.tiering.deferred.take().filter(|_| *error == ValueError::Deferred.into())?;
         rare_path!("a read of a cold value is deferred");
         let args = args.to_owned();
-        let Call { handler, proto, .. } = *call;
+        let Call { id, handler, proto, .. } = *call;
         let Data { max_bulk_bytes, encodings, compression, dialect, .. } = *self;
         let render = move |stub: &Stub, bytes: &[u8], reply: &mut Vec<u8>| {
+            crash::note_command(id);
             let args = args.args();
             let policy = Policy::default();
             let mut out = Out::default();

@@ -61,6 +61,8 @@ pub(crate) struct LookaheadHints {
     pub slot: Option<u16>,
     /// The hash of the command's only key, if this shard owns the key or may sequence the command.
     pub hash: Option<KeyHash>,
+    /// Whether the command has exactly one key, and this shard owns it.
+    pub is_here: bool,
     /// Whether no input follows the command so far.
     pub is_last: bool,
 }
@@ -101,6 +103,7 @@ impl Lookahead {
                 let slot = slots::slot_of(key);
                 command.known.slot = Some(slot);
                 let is_here = keyspace.slots().contains(slot);
+                command.known.is_here = is_here;
                 is_sequenced |= !is_here && env.config.shards_pipeline_order && !command.known.is_last;
                 if is_here || is_sequenced {
                     let hash = keyspace.hash(key, slot);

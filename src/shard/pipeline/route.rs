@@ -56,6 +56,12 @@ impl Shard {
             Handler::Data(handler) => {
                 let touches = client.touches(&self.env.commands, id);
                 let call = Call { hash: known.hash, ..Call::of(client, id, handler, touches) };
+                let may_wait = self.gates.locks | self.gates.moving | client.output.replies.awaits_key_command();
+                if known.is_here && !may_wait && self.transactions.runs.current.is_none() {
+                    debug_assert_eq!(known.slot.map(|slot| self.env.slots.shard_of(slot)), Some(self.env.id));
+                    self.execute_here(io, client, &call, args);
+                    return Step::Done;
+                }
                 self.execute_data(io, client, &call, args, known)
             }
             Handler::Server(server) => {

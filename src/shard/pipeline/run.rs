@@ -107,12 +107,15 @@ impl Shard {
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
         self.data.throttle_for_snapshot(&mut self.gates);
-        let overflow = outcome.unwrap_or_else(|error| {
-            if self.write_failure(error, call, args, out) && result == CallResult::Ok {
-                result = CallResult::Failed;
+        let overflow = match outcome {
+            Ok(overflow) => overflow,
+            Err(error) => {
+                if self.write_failure(error, call, args, out) && result == CallResult::Ok {
+                    result = CallResult::Failed;
+                }
+                Overflow::of(out.len(), max_bytes)
             }
-            Overflow::of(out.len(), max_bytes)
-        });
+        };
         out.debug_assert_values(start, i128::from(!call.blocks && !overflow.is_some())..=1);
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
         self.client_memory.note_reply(&mut self.gates, id, out.buf.len() - start.bytes);

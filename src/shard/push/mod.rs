@@ -164,10 +164,11 @@ impl Shard {
         Invalidator { tracking: &mut self.tracking, env: &self.env, clients: &mut self.clients }
     }
 
-    /// Takes in what other shards have done before an event or a message that has just arrived: their publications,
-    /// sequenced commands and invalidations.
+    /// Takes in what other shards have done before an event or a message that has just arrived: their readings of
+    /// the clock, publications, sequenced commands and invalidations.
     #[inline]
     pub(super) fn read_inboxes(&mut self, io: &mut ShardIo) {
+        self.env.follow_clock();
         if self.pubsub.exchange.receive(&self.env) {
             // A keyspace event of a sequenced command would deliver the publications, which invalidations must precede.
             self.invalidator().receive(io);

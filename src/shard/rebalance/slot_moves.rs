@@ -10,6 +10,7 @@ use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::eviction::Evictor;
 use crate::shard::data::{Data, MovedData};
 use crate::shard::failover::Failover;
 use crate::shard::pipeline::admission::{Gates, gate_keeper};
@@ -165,6 +166,8 @@ impl SlotMover<'_> {
         rare_path!("a key moves with its blocked clients" if !queues.is_empty());
         rare_path!("a key moves with its tracking readers" if !readers.is_empty());
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
+        let counters = &mut self.metrics.stats.counters;
+        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, counters).on_keys_moved_in();
         self.tracking.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);

@@ -133,7 +133,7 @@ pub(crate) enum GroupRequest {
 
 /// A request about the users, scripts and keyspace events that a group replicates.
 pub(crate) enum CatalogRequest {
-    /// Replaces the users. `needs_logins` means that a member may no longer be able to log in as one of them.
+    /// Changes users. `needs_logins` means that a member may no longer be able to log in as one of them.
     SetUsers { edit: UsersEdit, needs_logins: bool, answer: Answer<Result<Receipt, Error>> },
     /// Answered when the other members have the change.
     Confirm { receipt: Receipt, answer: Answer<Outcome> },
@@ -143,16 +143,25 @@ pub(crate) enum CatalogRequest {
     ChangeEvents { events: KeyspaceEvents, answer: Answer<()> },
     /// Follows `Order::AdoptEvents`. Answered with `None` if the value has a letter that this version does not know.
     TakeEvents(Answer<Option<KeyspaceEvents>>),
-    /// Answered with the logins and the users.
-    Read(Answer<[Document; 2]>),
+    /// Answered with the logins and the users, which the shards must then apply.
+    Read(Answer<Adoption>),
     /// The answer to `Order::AdoptUsers`.
     Adopted { logins: Version, users: Version },
     /// The answer to `Order::MergeUsers`, or without a receipt to `Order::AddLibraries`.
     Merged(Result<Option<Receipt>, Error>),
 }
 
+pub(crate) struct Adoption {
+    pub logins: Document,
+    /// The version of the users.
+    pub version: Version,
+    /// All users if `is_whole`, or else the amendments since the last adoption.
+    pub list: Vec<u8>,
+    pub is_whole: bool,
+}
+
 pub(crate) enum UsersEdit {
-    /// All users after a command, and the names of those that it sets or deletes.
+    /// The users that a command sets, and the names of those that it sets or deletes.
     Command { list: Vec<u8>, names: Vec<UserName> },
     /// The merge that `Order::MergeUsers` has announced.
     Merge,

@@ -82,7 +82,7 @@ pub(crate) enum Order {
     AdoptUsers,
     /// To the first shard: apply the group's `notify-keyspace-events`.
     AdoptEvents,
-    /// To the first shard: check and apply a merge with another group's users, which gives about this list.
+    /// To the first shard: check and apply a merge with another group's users, which makes about these amendments.
     MergeUsers(Vec<u8>),
     /// To the first shard: load these function libraries of another group, except those that this one has.
     AddLibraries(Vec<Vec<u8>>),

@@ -1,5 +1,6 @@
 //! `redis.call`: runs the commands of a script, within the script's time slice.
 
+use std::pin::pin;
 use std::rc::Rc;
 
 use super::footprint::{Effect, Footprint};
@@ -13,6 +14,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::{Error, Flags, Handler, Server};
 use crate::net::Endpoints;
+use crate::observe::crash;
 use crate::observe::monitor::{self, Source};
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
@@ -71,6 +73,7 @@ impl Shard {
         let slice = if yields { 1 } else { SCRIPT_SLICE.as_nanos() as u64 };
         let mut nanoseconds = 0;
         while nanoseconds < slice {
+            crash::note_command(invocation.id);
             nanoseconds += match if *is_calling { Event::Call } else { run.resume() } {
                 Event::Done => return Ok(()),
                 Event::Tick => self.metrics.lap(),
@@ -370,7 +373,9 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         footprint.now_ms,
     ));
     let started = clock::ticks();
-    let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(COMMAND_NOT_ALLOWED_ERROR));
+    let outcome = crash::noting_command(id, pin!(server::run_task(task.clone(), id)))
+        .await
+        .unwrap_or(Err(COMMAND_NOT_ALLOWED_ERROR));
     if (call.replicates || task.here(|shard, _| shard.env.leads_group()))
         && let Some(log) = task.script_log.take()
     {

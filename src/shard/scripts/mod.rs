@@ -379,6 +379,9 @@ impl Shard {
             self.observed_keys().process_key_changes(io, None);
         }
         let mut footprint = self.scripts.new_footprint(&self.env, &mut self.data, invocation, scope, transaction);
+        if invocation.in_block {
+            footprint.loans = std::mem::take(&mut self.transactions.block_loans);
+        }
         if self.gates.cluster {
             footprint.slots = invocation.slots(&self.cluster, args);
         }

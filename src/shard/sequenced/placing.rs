@@ -221,6 +221,8 @@ impl Shard {
         if self.sequenced.ready.is_empty() {
             return false;
         }
+        // The bundles take effect now, which may be long after their commands arrived.
+        self.env.follow_clock();
         self.placer().place_ready(io);
         std::mem::take(&mut self.sequenced.has_own_part)
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ask_cluster_state_machine;
+use super::debug_crashes::crash_if_asked;
 use crate::base::sys::total_system_bytes;
 use crate::base::{swarm, transit};
 use crate::commands::Error;
@@ -33,6 +34,7 @@ const INCOMPLETE_SLOT_COUNTS_ERROR: Error =
 
 pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
+    crash_if_asked(&args);
     let sub = args.get(1).to_ascii_lowercase();
     match (sub.as_slice(), args.len()) {
         (b"help", 2) => help(&call),
@@ -107,12 +109,18 @@ const HELP: &[&str] = &[
     "    Write a line to the log.",
     "OBJECT <key>",
     "    How a value is stored.",
+    "OOM",
+    "    Crash the server by a failed allocation.",
+    "PANIC [<message>]",
+    "    Crash the server by a panic.",
     "POPULATE <count> [<prefix>] [<size>]",
     "    Create so many string keys, which reach replicas only in a group.",
     "PROTOCOL <type>",
     "    Answer with a value of a type of the protocol.",
     "RELOAD",
     "    Save a snapshot, and load all data anew from it.",
+    "SEGFAULT",
+    "    Crash the server by a memory fault.",
     "SET-ACTIVE-EXPIRE <0|1>",
     "    Stop or resume the search for expired keys.",
     "SET-DISABLE-DENY-SCRIPTS <0|1>",
@@ -123,6 +131,8 @@ const HELP: &[&str] = &[
     "    Stop every core for so long; decimals allowed.",
     "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
     "    Keep slot migrations from their last steps, on the source or on the target.",
+    "STACK-OVERFLOW",
+    "    Crash the server by an endless recursion.",
     "TIER-FAULTS <microseconds> <n> <m>",
     "    Delay the tier's I/O, spoil one in n first reads, and fail one in m writes; 0 for none.",
     "HELP",

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::{acl, reconfigure};
-use crate::acl::{Change, Compiler, User, Users, list, member};
+use crate::acl::{Change, Compiler, Users, list, member};
 use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::catalog::Receipt;
 use crate::runtime::Core;
-use crate::shard::control::{CatalogRequest, ControlRequest, UsersEdit};
+use crate::shard::control::{Adoption, CatalogRequest, ControlRequest, UsersEdit};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, ask_control};
 use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::rebalance::coordinator::with_config_lock;
@@ -32,20 +32,18 @@ const PROTECTED_MODE_LOCKS_OUT: Error = Error::text(
 /// change unless this fails. A replica accepts only a change without effect.
 pub(super) async fn publish(core: &Rc<Core<Shard>>, change: &Change) -> Result<Option<Receipt>, Error> {
     let planned = core.with(|shard, _| {
-        let (config, old) = (&shard.env.config, &shard.access.users);
+        let config = &shard.env.config;
         if !config.replicates_users() {
             return Ok(None);
         }
-        let mut new = old.clone();
-        new.apply(change);
-        let list = list::describe(&new);
+        let (old, new) = shard.access.users.preview(change);
         if !shard.env.leads_group() {
             let refusal = if config.cluster_enabled { ASK_THE_PRIMARY } else { READ_ONLY };
-            return if list == list::describe(old) { Ok(None) } else { Err(refusal) };
+            return if list::describe(new.iter()) == list::describe(old.iter()) { Ok(None) } else { Err(refusal) };
         }
-        let names = change.set.iter().map(User::name).chain(change.removed.iter().map(String::as_str));
-        let edit = UsersEdit::Command { list, names: names.map(Into::into).collect() };
-        Ok(Some((edit, check_access(&shard.env, old, &new)?)))
+        let edit =
+            UsersEdit::Command { list: list::describe(&change.set), names: change.names().map(Into::into).collect() };
+        Ok(Some((edit, check_access(&shard.env, &old, &new)?)))
     });
     let Some((edit, needs_logins)) = planned? else { return Ok(None) };
     write(core, edit, needs_logins).await.map(Some)
@@ -87,14 +85,14 @@ pub(in crate::shard) fn start_adoption(env: &Env) {
     });
 }
 
-/// Starts a merge with another group's users, unless the resulting `list` would lock the members out.
-pub(in crate::shard) fn start_merge(env: &Env, list: Vec<u8>) {
+/// Starts a merge with another group's users, unless its `amendments` would lock the members out.
+pub(in crate::shard) fn start_merge(env: &Env, amendments: Vec<u8>) {
     let Some((core, tasks)) = env.executor() else { return };
     let merge = move |core: Rc<Core<Shard>>| async move {
         let needs_logins = core.with(|shard, _| {
-            let mut new = shard.access.users.clone();
-            new.apply(&change_to(&shard.env, &new, &list));
-            check_access(&shard.env, &shard.access.users, &new)
+            let users = &shard.access.users;
+            let (old, new) = users.preview(&list::change_by(&amendments, users, compiler(&shard.env)));
+            check_access(&shard.env, &old, &new)
         })?;
         let receipt = write(&core, UsersEdit::Merge, needs_logins).await?;
         adopt(core).await;
@@ -106,25 +104,24 @@ pub(in crate::shard) fn start_merge(env: &Env, list: Vec<u8>) {
     });
 }
 
-fn change_to(env: &Env, users: &Users, list: &[u8]) -> Change {
-    list::change_to(list, users, Compiler { commands: &env.commands, config: &env.config })
+fn compiler(env: &Env) -> Compiler<'_> {
+    Compiler { commands: &env.commands, config: &env.config }
 }
 
 async fn adopt(core: Rc<Core<Shard>>) {
     let read = ask_control(&core, |answer| ControlRequest::Catalog(CatalogRequest::Read(answer)));
-    let Some([logins, users]) = read.await else { return };
+    let Some(Adoption { logins, version, list, is_whole }) = read.await else { return };
     let mut config = core.with(|shard, _| Config::clone(&shard.env.config));
     let digests = logins.logins().map(|(_, login)| login.to_owned()).collect();
     if std::mem::replace(&mut config.member_logins, digests) != config.member_logins {
         reconfigure::broadcast_config(&core, config).await;
     }
-    if users.exists() {
-        let change = Arc::new(core.with(|shard, _| change_to(&shard.env, &shard.access.users, &users.content)));
-        if !change.set.is_empty() || !change.removed.is_empty() {
-            acl::apply(&core, change.clone(), None).await;
-            acl::close_replicas_of(&core, &change.removed).await;
-        }
+    let plan = if is_whole { list::change_to } else { list::change_by };
+    let change = Arc::new(core.with(|shard, _| plan(&list, &shard.access.users, compiler(&shard.env))));
+    if !change.set.is_empty() || !change.removed.is_empty() {
+        acl::apply(&core, change.clone(), None).await;
+        acl::close_replicas_of(&core, &change.removed).await;
     }
-    let adopted = CatalogRequest::Adopted { logins: logins.version, users: users.version };
+    let adopted = CatalogRequest::Adopted { logins: logins.version, users: version };
     core.with(|_, io| send_to_control(io, ControlRequest::Catalog(adopted)));
 }

@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_scan;
 mod config;
 mod debug;
+mod debug_crashes;
 mod group;
 pub(super) mod group_events;
 pub(super) mod group_users;
@@ -59,8 +60,8 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler};
 use crate::commands::{Outcome, Server, introspect, modules};
 use crate::config::Config;
-use crate::observe::lolwut;
 use crate::observe::stats::CallResult;
+use crate::observe::{crash, lolwut};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
@@ -77,6 +78,7 @@ impl Shard {
         server: Server,
         args: &Args<'_>,
     ) {
+        crash::note_command(id);
         if self.env.commands.is_help(id) {
             let container = self.env.commands.container(id);
             return self.answer(client, id, args, |_, client, out| {

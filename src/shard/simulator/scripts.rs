@@ -139,6 +139,41 @@ fn changes_in_borrowed_tables_reach_watchers_blocked_clients_and_the_log() {
     world.assert_idle(&[runner, watcher, mover]);
 }
 
+#[test]
+fn the_commands_of_a_block_share_the_tables_of_its_scripts() {
+    let mut world = World::new(3);
+    let client = world.connect(0);
+    let rounds = |count| (0..count).map(|n| format!("{INCR_ARGUMENTS} k{n}\nINCR l{n}\nPING\n")).collect::<String>();
+    world.send(client, &format!("MULTI\n{}DBSIZE\nEXEC", rounds(100)));
+    world.settle();
+    assert!(world.replies(client).ends_with(":1 +PONG :200 "));
+    let transactions = world.with(0, |shard, _| shard.metrics.stats.counters.transactions);
+    assert!(fetches(&world) <= 2 && transactions <= 3, "{} fetches, {transactions} transactions", fetches(&world));
+    assert_eq!(world.data(), world.data_of_replica());
+    world.assert_idle(&[client]);
+}
+
+#[test]
+fn changes_after_a_script_in_a_block_reach_watchers_blocked_clients_and_the_log() {
+    let mut world = World::new(2);
+    let [runner, watcher, mover] = [0, 1, 1].map(|shard| world.connect(shard));
+    world.send(watcher, "SET {a}old 5 PX 10\nSET {a}moved 1\nWATCH {a}moved");
+    world.send(mover, "BLMOVE {a}list b LEFT LEFT 0");
+    world.settle();
+    world.now_ms += 20;
+    let commands = "MOVE {a}moved 1\nMOVE a 99\nRPUSH {a}list x\nINCR {a}old\nSELECT 1\nEXISTS {a}moved {a}moved";
+    world.send(runner, &format!("MULTI\n{INCR_ARGUMENTS} a\n{commands}\nEXEC\nSELECT 0\nLLEN b"));
+    world.settle();
+    world.send(watcher, "MULTI\nEXEC");
+    world.settle();
+    let replies = world.replies(runner);
+    assert!(replies.ends_with("*7 $-1 :1 -ERR DB index is out of range :1 :1 +OK :2 +OK :1 "), "{replies}");
+    assert_eq!(world.replies(watcher), "+OK +OK +OK +OK *-1 ");
+    assert_eq!(world.replies(mover), "$1 x ");
+    assert_eq!(world.data(), world.data_of_replica());
+    world.assert_idle(&[runner, watcher, mover]);
+}
+
 const INCR_ARGUMENTS: &str = "EVAL \"for _, key in ipairs(ARGV) do redis.call('incr', key) end\" 0";
 
 fn restarts(world: &World) -> u64 {

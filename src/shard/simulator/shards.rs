@@ -11,6 +11,7 @@ use super::world::{Peer, World, first_key};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
 use crate::keyspace::Rng;
+use crate::runtime::{Service, testing};
 use crate::session::limits::SWEEPS_PER_FULL_PASS;
 use crate::shard::WritePauseReason;
 use crate::shard::limits::COALESCE_MS;
@@ -181,6 +182,49 @@ fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
         assert!(world.replies(client).ends_with(":11 "), "{task}: no key expires within a block");
         assert_eq!(world.data(), world.data_of_replica(), "{task}: {}", world.log_as_text());
     }
+}
+
+#[test]
+fn a_key_that_expired_while_lent_does_not_return_in_a_long_tick_of_its_owner() {
+    let mut world = World::new(2);
+    let (here, there) = (key(0, "k"), key(1, "k"));
+    let client = world.connect(0);
+    world.send(client, &format!("SADD {there} v\nPEXPIRE {there} 5"));
+    world.settle();
+    assert_eq!(world.replies(client), ":1 :1 ");
+    world.send(client, &format!("SUNION {here} {there}"));
+    world.tick(0, || usize::MAX);
+    world.tick(1, || usize::MAX);
+    world.now_ms += 10;
+    (0..2).for_each(|_| _ = world.tick(0, || usize::MAX));
+    assert_eq!(world.replies(client), "*0 ");
+    world.send(client, &format!("SCARD {there}"));
+    world.tick(0, || usize::MAX);
+    // The owner has not read the clock since it lent the key.
+    world.cores[1].with(|shard, io| {
+        let executed = shard.metrics.stats.counters.remote_commands_executed;
+        while let Some(message) = testing::take(io, 0) {
+            shard.on_message(io, 0, message);
+        }
+        assert_eq!(shard.metrics.stats.counters.remote_commands_executed, executed + 1);
+    });
+    world.settle();
+    assert_eq!(world.replies(client), ":0 ");
+}
+
+#[test]
+fn a_bundle_of_a_long_tick_does_not_see_a_later_write_with_an_expired_key() {
+    let mut world = World::new(2);
+    let (here, old, new) = (key(0, "k"), key(1, "old"), key(1, "new"));
+    let (reader, writer) = (world.connect(0), world.connect(1));
+    world.send(writer, &format!("SET {old} v PX 5"));
+    world.settle();
+    world.send(reader, &format!("MGET {here} {old} {new}"));
+    world.now_ms += 10;
+    world.send(writer, &format!("SET {new} v"));
+    world.cores[0].with(|shard, io| shard.end_tick(io));
+    world.settle();
+    assert_eq!(world.replies(reader), "*3 $-1 $-1 $1 v ");
 }
 
 /// A key expires while one client reads it and another is blocked on it.

@@ -87,7 +87,7 @@ impl World {
     pub(super) fn with<R>(&self, core: usize, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         let now_ms = self.now_ms;
         self.cores[core].with(|shard, io| {
-            shard.env.now = clock::Now::simulated(now_ms);
+            shard.env.now = self.shared.clock.publish(|| clock::Now::simulated(now_ms));
             f(shard, io)
         })
     }

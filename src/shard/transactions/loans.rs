@@ -38,7 +38,7 @@ struct Loan {
     checkout: Box<CheckOut>,
 }
 
-/// The tables that one script has borrowed.
+/// The tables that one script or MULTI block has borrowed.
 #[derive(Default)]
 pub(crate) struct Loans {
     by_owner: Vec<Option<Loan>>,
@@ -107,6 +107,18 @@ impl Loans {
         }
         names.clear();
         self.names = names;
+    }
+
+    /// Puts the keys of a MULTI block's command back, and records their changes. Its invalidations have been sent.
+    pub(super) fn end_command(&mut self, env: &Env, data: &mut Data) {
+        if self.checked_out.is_empty() {
+            return;
+        }
+        self.check_in_all(data);
+        if let Some(changes) = data.take_borrowed_changes() {
+            changes.iter().for_each(|(change, key)| self.note_for_owner(env, change, key));
+            data.borrowed().changes.recycle(changes);
+        }
     }
 
     /// Records a change to a key of a borrowed table, which its owner processes when the table is returned.

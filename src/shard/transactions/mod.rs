@@ -9,7 +9,7 @@
 //! | `lending` | lends this shard's keys, and takes them back |
 //! | `runs`, `read_ahead` | lets several commands or scripts use one check-out in turn, and predicts their keys |
 //! | `whole_node` | the queue for the whole-node lock |
-//! | `loans` | the tables that a script borrows under that lock |
+//! | `loans`, `block_tables` | the tables that a script borrows under that lock, and that its block keeps |
 //! | `multi`, `placement`, `growth` | MULTI and EXEC, where a MULTI block runs, and its waits for eviction |
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
@@ -25,6 +25,7 @@
 //! - Commands and MULTI blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
 
+mod block_tables;
 mod blocked_clients;
 pub(super) mod blocking;
 pub(super) mod busy;
@@ -75,6 +76,8 @@ pub(super) struct Transactions {
     pub in_progress: InProgress,
     pub runs: runs::Runs,
     pub whole_node: whole_node::WholeNodeQueue,
+    /// The tables that the MULTI block with the whole-node lock keeps between its scripts.
+    pub block_loans: loans::Loans,
     pub blocked: blocked_clients::BlockedClients,
 
     // State for both this shard's keys and its clients

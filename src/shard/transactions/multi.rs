@@ -9,7 +9,7 @@
 //! Server commands run only on the client's shard, through the same functions as outside a block. If one needs a task,
 //! the block waits for it with all locks held. A block with whole-keyspace commands, such as KEYS, locks everything. It
 //! borrows remote keys for its other commands, and returns them before each whole-keyspace command, which therefore
-//! finds every key on its owner.
+//! finds every key on its owner. Scripts borrow whole tables instead, which the block keeps (`block_tables.rs`).
 
 use super::Transactor;
 use super::in_progress::Work;
@@ -304,7 +304,11 @@ impl Shard {
     pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
         while running.next < running.batch.requests.len() {
+            if running.fetches && self.pauses_for_tables(io, client, &running) {
+                return suspend_block(&self.env, &mut self.data, client, running);
+            }
             if running.fetches
+                && self.transactions.block_loans.is_empty()
                 && running.next >= running.fetched
                 && let Some(plan) = plan_fetch(&self.env, self.data.keyspace(), client, &mut running)
             {
@@ -317,6 +321,9 @@ impl Shard {
             if client.paused_by.has(PauseReason::TASK) {
                 return suspend_block(&self.env, &mut self.data, client, running);
             }
+        }
+        if running.fetches {
+            self.transactions.block_loans.return_tables(&mut self.data, &mut self.tracking, io);
         }
         self.finish_block(io, client, *running);
     }
@@ -370,9 +377,10 @@ impl Shard {
         self.pubsub.fix_audience(outer);
         running.log = self.data.log_mut().leave_block();
         mute(client, start);
-        // Skip this if the MULTI block fetches keys as it runs. Each fetch is its own transaction, which collects the
-        // changes to its keys.
-        if let Some(number) = running.transaction.filter(|_| !running.fetches) {
+        if running.fetches {
+            // A fetch of single keys is its own transaction, which collects their changes.
+            self.transactions.block_loans.end_command(&self.env, &mut self.data);
+        } else if let Some(number) = running.transaction {
             self.transactions.collect_changes(&self.env, &mut self.data, &mut self.clients, &mut self.tracking, number);
         }
         if let Some(messages) = self.pubsub.take_deferred(client) {

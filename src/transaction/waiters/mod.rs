@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 
-use super::locks::Mode;
 use super::summary::LockSummary;
 use crate::commands::blocking::{ValueView, WakeCondition};
 use crate::keyspace::{KeyHash, Kind};
@@ -105,12 +104,31 @@ struct Queue {
     /// While the key's waiters are being served, the arrival number of the last waiter that was offered the key. `None`
     /// at other times.
     round: Option<u64>,
+    /// The arrival number from which all waiters have the same condition, as the workers of a job queue do.
+    alike_from: u64,
 }
 
 impl Queue {
     /// Iterates over the waiters that arrived after `arrival`.
     fn after(&self, arrival: u64) -> impl Iterator<Item = (&u64, &QueuedWaiter)> {
         self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded))
+    }
+
+    /// Returns the first waiter after `arrival` whose condition passes `test`. Of those that are alike, it tests one.
+    fn find_after(&self, arrival: u64, test: impl Fn(&WaitCondition) -> bool) -> Option<(u64, Turn)> {
+        for (&arrival, waiting) in self.after(arrival) {
+            if test(&waiting.want) {
+                return Some((arrival, waiting.turn));
+            }
+            if arrival >= self.alike_from {
+                break;
+            }
+        }
+        None
+    }
+
+    fn has_waiter(&self, test: impl Fn(&WaitCondition) -> bool) -> bool {
+        self.find_after(0, test).is_some()
     }
 }
 
@@ -126,10 +144,6 @@ impl MovedQueue {
     }
 }
 
-/// The mark of a key with blocked clients. A command without locks may neither write the key, because it cannot serve
-/// them at once, nor read it, because it might run between a push and the pop that follows.
-const QUEUE_MARK: Mode = Mode::Exclusive;
-
 #[derive(Default)]
 pub(crate) struct WaiterTable {
     queues: HashMap<KeyId, Queue>,
@@ -138,7 +152,7 @@ pub(crate) struct WaiterTable {
     arrivals: u64,
     /// The keys whose queue has had a waiter with [`WakeCondition::ForClaim`] since [`Self::timed_keys`] last ran.
     timed: HashSet<KeyId>,
-    /// Has a [`QUEUE_MARK`] for each queue.
+    /// Has a mark for each queue.
     summary: Arc<LockSummary>,
 }
 
@@ -159,7 +173,7 @@ impl WaiterTable {
 
     /// Returns the number of keys with a waiter that is also served when the key is deleted.
     pub(crate) fn keys_woken_by_deletion(&self) -> usize {
-        let is_one = |queue: &&Queue| queue.waiting.values().any(|waiting| waiting.want.wakes_when_gone);
+        let is_one = |queue: &&Queue| queue.has_waiter(|want| want.wakes_when_gone);
         self.queues.values().filter(is_one).count()
     }
 
@@ -167,8 +181,8 @@ impl WaiterTable {
     /// same key, the first one counts.
     pub(crate) fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
         let fresh = || {
-            self.summary.mark_key(name.hash, QUEUE_MARK, 1);
-            Queue { key: key.into(), waiting: BTreeMap::new(), round: None }
+            self.summary.mark_awaited(name.hash, 1);
+            Queue { key: key.into(), waiting: BTreeMap::new(), round: None, alike_from: 0 }
         };
         let queue = self.queues.entry(name).or_insert_with(fresh);
         // If the waiter is already in this queue, it is the last entry.
@@ -179,6 +193,9 @@ impl WaiterTable {
             self.timed.insert(name);
         }
         self.arrivals += 1;
+        if queue.waiting.last_key_value().is_some_and(|(_, last)| last.want != want) {
+            queue.alike_from = self.arrivals;
+        }
         queue.waiting.insert(self.arrivals, QueuedWaiter { turn, want });
         self.positions.entry(turn.waiter).or_default().push((name, self.arrivals));
     }
@@ -201,8 +218,7 @@ impl WaiterTable {
     /// Returns whether the key's waiters should be served. This is the case if they are not already being served and at
     /// least one of them accepts a value of type `kind`. `None` stands for a missing key.
     pub(crate) fn needs_serving_round(&self, name: KeyId, kind: Option<Kind>) -> bool {
-        let wants =
-            |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
+        let wants = |queue: &Queue| queue.round.is_none() && queue.has_waiter(|want| want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
     }
 
@@ -213,7 +229,7 @@ impl WaiterTable {
 
     /// Returns the keys with a waiter whose condition time alone can meet.
     pub(crate) fn timed_keys(&mut self) -> Vec<KeyId> {
-        let is_timed = |queue: &Queue| queue.waiting.values().any(|waiting| waiting.want.is_timed());
+        let is_timed = |queue: &Queue| queue.has_waiter(WaitCondition::is_timed);
         self.timed.retain(|name| self.queues.get(name).is_some_and(is_timed));
         self.timed.iter().copied().collect()
     }
@@ -245,8 +261,7 @@ impl WaiterTable {
     pub(crate) fn next_turn(&mut self, name: KeyId, kind: Option<Kind>, value: &ValueView<'_>) -> Option<Turn> {
         let is_worth_it = |want: &WaitCondition| want.is_met_by(kind) && want.news.is_met_by(value);
         let queue = self.queues.get_mut(&name)?;
-        let next = queue.after(queue.round?).find(|(_, next)| is_worth_it(&next.want));
-        let next = next.map(|(arrival, next)| (*arrival, next.turn));
+        let next = queue.find_after(queue.round?, is_worth_it);
         queue.round = next.map(|(arrival, _)| arrival);
         self.remove_if_unused(name);
         next.map(|(_, turn)| turn)
@@ -281,7 +296,7 @@ impl WaiterTable {
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
-        taken.iter().for_each(|moved| self.summary.mark_key(moved.name.hash, QUEUE_MARK, -1));
+        taken.iter().for_each(|moved| self.summary.mark_awaited(moved.name.hash, -1));
         if !taken.is_empty() {
             self.positions.retain(|_, places| {
                 places.retain(|(name, _)| !slots.contains(&name.slot));
@@ -303,7 +318,7 @@ impl WaiterTable {
     fn remove_if_unused(&mut self, name: KeyId) {
         if self.queues.get(&name).is_some_and(|queue| queue.waiting.is_empty() && queue.round.is_none()) {
             self.queues.remove(&name);
-            self.summary.mark_key(name.hash, QUEUE_MARK, -1);
+            self.summary.mark_awaited(name.hash, -1);
         }
     }
 }

@@ -1,4 +1,6 @@
 use super::*;
+use crate::transaction::locks::Mode;
+use crate::types::dict;
 use proptest::prelude::*;
 
 const ANY_STRING_CONDITION: WaitCondition =
@@ -40,6 +42,27 @@ fn turns_follow_arrival_order_once_per_round() {
     assert_eq!(next(&mut table, 7), None);
     assert!(table.begin_round(name(7)));
     assert_eq!(next(&mut table, 7), Some(2), "it kept its place");
+}
+
+#[test]
+fn waiters_with_the_same_condition_are_tested_once() {
+    let mut table = WaiterTable::default();
+    let search = |table: &WaiterTable| {
+        let tests = std::cell::Cell::new(0);
+        let found = table.queues[&name(7)].find_after(0, |want| {
+            tests.set(tests.get() + 1);
+            want.is_met_by(Some(Kind::List))
+        });
+        (found.map(|(_, turn)| turn.waiter.serial), tests.get())
+    };
+    (0..100).for_each(|id| wait(&mut table, id, &[7]));
+    assert_eq!(search(&table), (None, 1));
+    let wants_list = WaitCondition { kind: Kind::List, ..ANY_STRING_CONDITION };
+    table.wait(name(7), b"k", Turn { waiter: waiter(100), argument: 0 }, wants_list);
+    (101..200).for_each(|id| wait(&mut table, id, &[7]));
+    assert_eq!(search(&table), (Some(100), 101));
+    (0..=100).for_each(|id| table.leave(waiter(id)));
+    assert_eq!(search(&table), (None, 1));
 }
 
 #[test]
@@ -190,4 +213,20 @@ proptest! {
             prop_assert_eq!(table.keys(), model.waiting.iter().filter(|queue| !queue.is_empty()).count());
         }
     }
+}
+
+#[test]
+fn thousands_of_awaited_keys_leave_the_other_keys_free() {
+    let summary = LockSummary::default();
+    let hashes: Vec<u64> = (0..15_000u32).map(|n| dict::hash(&n.to_le_bytes())).collect();
+    let marked = |hashes: &[u64]| hashes.iter().filter(|hash| !summary.is_free(**hash, Mode::Shared)).count();
+    let (awaited, free) = hashes.split_at(5000);
+    awaited.iter().for_each(|hash| summary.mark_awaited(*hash, 1));
+    assert_eq!(marked(awaited), 5000);
+    assert!(marked(free) < 100, "{}", marked(free));
+
+    let (staying, leaving) = awaited.split_at(100);
+    leaving.iter().for_each(|hash| summary.mark_awaited(*hash, -1));
+    assert_eq!(marked(staying), 100);
+    assert!(marked(leaving) < 200, "{}", marked(leaving));
 }

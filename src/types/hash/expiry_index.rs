@@ -12,9 +12,6 @@
 //! Two deadlines can be equal if their field hashes collide. Either then stands for both, and `remove` may miss one if
 //! they are in different nodes. The caller must therefore check that a field really has a deadline's expiry. Knows
 //! nothing about the fields.
-//!
-//! Separate from the streams' two-level map, although the keys have the same size. Expiries arrive in any order, and in
-//! that map a split in the middle shifts the whole list of leaves.
 
 use std::sync::Arc;
 

@@ -12,6 +12,7 @@
 //! | `messages.rs` | carry each published or queued message once and in order |
 //! | `noise.rs` | be one per command, and show no half of an atomic write |
 //! | `rereading.rs` | be the same in a long pipeline as alone |
+//! | `users.rs` | acknowledge only changes of users that all members of a group then have |
 //!
 //! A client may be closed or refused only while a disturbance explains that. A wrong or missing reply always fails.
 //!
@@ -35,6 +36,7 @@ mod plan;
 mod rereading;
 mod scenes;
 mod templates;
+mod users;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -49,6 +51,7 @@ use nodes::{Nodes, PATIENCE};
 use plan::Plan;
 use rereading::Reads;
 use scenes::Scene;
+use users::Users;
 
 /// The seeds of the default run.
 const MIXED_SEEDS: &[u64] = &[2, 3, 13, 15, 19, 26, 39];
@@ -151,14 +154,18 @@ fn run_mixed(nodes: &Nodes) {
     cache::run(nodes, &mut Rng::new(plan.seed.rotate_left(32)));
     noise::fill(nodes, &mut rng);
     let reads = (plan.rereaders > 0).then(|| Reads::prepare(nodes, &mut rng).ok()).flatten().unwrap_or_default();
+    let mut users = Users::default();
     for _ in 0..ROUNDS {
         disturbances::limit_memory(nodes, &mut rng);
-        run_round(nodes, &references, &reads, &mut ledgers, &mut rng);
+        run_round(nodes, &references, &reads, &mut ledgers, &mut users, &mut rng);
         disturbances::end_shortage(nodes);
         checks::assert_clients_are_gone(nodes);
         checks::assert_data_fits(nodes);
         ledgers.iter_mut().for_each(|ledger| ledger.read_all(nodes));
         checks::assert_replicas_are_equal(nodes);
+        if plan.shares_users() {
+            users.assert_all_members_agree(nodes);
+        }
     }
     if rng.chance(3) {
         checks::assert_backup_is_equal(nodes, &mut rng);
@@ -208,7 +215,14 @@ impl Drop for End<'_> {
     }
 }
 
-fn run_round(nodes: &Nodes, references: &References, reads: &Reads, ledgers: &mut [Ledger], rng: &mut Rng) {
+fn run_round(
+    nodes: &Nodes,
+    references: &References,
+    reads: &Reads,
+    ledgers: &mut [Ledger],
+    users: &mut Users,
+    rng: &mut Rng,
+) {
     let (round, plan) = (&Round { nodes, is_over: AtomicBool::new(false) }, nodes.plan);
     references.reuse_databases();
     std::thread::scope(|scope| {
@@ -229,6 +243,10 @@ fn run_round(nodes: &Nodes, references: &References, reads: &Reads, ledgers: &mu
         for seed in seeds.take(plan.messengers) {
             scope.spawn(move || round.repeat(seed, |rng| messages::run(round, rng)));
         }
-        disturbances::run(round, &mut Rng::new(rng.next()));
+        let seed = rng.next();
+        if plan.shares_users() {
+            scope.spawn(move || users.change_until_over(round, &mut Rng::new(!seed)));
+        }
+        disturbances::run(round, &mut Rng::new(seed));
     });
 }

@@ -117,7 +117,7 @@ impl Node {
         self.peak_bytes.fetch_max(bytes, SeqCst).max(bytes)
     }
 
-    /// Ends the process with SIGTERM or SIGKILL.
+    /// Ends the process with SIGTERM, or else with SIGKILL or a crash report, as its ID happens to decide.
     pub(super) fn stop(&self, is_graceful: bool) {
         if is_graceful {
             self.hurry_snapshots();
@@ -126,6 +126,10 @@ impl Node {
         let mut server = self.server().take().expect("a node that was started");
         assert!(server.running(), "the node on port {} has crashed", self.port);
         assert!(!is_graceful || server.stop().success(), "the node on port {} failed to shut down", self.port);
+        if !is_graceful && server.pid().is_multiple_of(2) {
+            server.signal(libc::SIGABRT);
+            assert_eq!(server.wait_for_end().code(), None, "the node on port {} dies by its signal", self.port);
+        }
     }
 
     pub(super) fn log(&self) -> String {
@@ -204,6 +208,7 @@ impl<'a> Nodes<'a> {
             Topology::Group => {
                 let members = self.all.iter().map(|node| format!(" 127.0.0.1:{}", self.link_port(node)));
                 lines.push(format!("group swarm{}\ngroup-sentinel-port 0", members.collect::<String>()));
+                lines.extend(plan.shares_users().then(|| "group-replicate-acl yes".to_owned()));
                 lines.extend(self.primary_port(node).map(|port| format!("group-primary-port {port}")));
             }
         }

@@ -76,6 +76,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("SEND_PIECES", 2),
     ("SEQUENCED_KEYS_PER_CLIENT", 16),
     ("SLOW_COMMAND_US", 1),
+    ("SMALL_FILE_BYTES", 16),
     ("STALLED_INPUT_BYTES", 100),
     ("STASH_COMPACTION_THRESHOLD_BYTES", 16),
     ("TURN_BYTES", 500),
@@ -265,6 +266,10 @@ impl Plan {
         let lowered = self.thresholds.split(' ').find_map(|it| it.strip_prefix("EXTENT_BYTES=")?.parse().ok());
         // A file of this size has no larger extents.
         (TIER_BYTES / 256).min(lowered.expect("a tier"))
+    }
+
+    pub(super) fn shares_users(&self) -> bool {
+        self.topology == Topology::Group && !Rng::named(self.seed, "users").chance(3)
     }
 
     pub(super) fn has_files(&self) -> bool {

@@ -47,6 +47,22 @@ fn every_kind_of_shutdown_of_the_primary_loses_nothing() {
 }
 
 #[test]
+fn every_kind_of_crash_of_the_primary_loses_nothing() {
+    let mut group = start(&[("enable-debug-command", "yes")]);
+    let writers = Writers::on(&group);
+    for kind in ["PANIC", "SEGFAULT", "OOM", "STACK-OVERFLOW"] {
+        let old = group.settle();
+        let earlier = group[old].log().len();
+        group[old].conn().send(&["DEBUG", kind]).unwrap();
+        assert_eq!(group[old].wait_for_end().code(), None);
+        assert!(group[old].log()[earlier..].contains("role: primary"), "{kind}");
+        writers.wait_for_progress();
+        group[old].start();
+    }
+    writers.assert_nothing_lost(&group);
+}
+
+#[test]
 fn a_member_stays_after_an_aborted_shutdown() {
     let mut group = start(&[]);
     let old = group.primary();

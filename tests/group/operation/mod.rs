@@ -1,6 +1,7 @@
 //! A group as its operator sees it: forming, settings, restarts, changes of the members, and moving in and out.
 
 pub(crate) mod access;
+mod amendments;
 mod crowding;
 mod damage;
 mod divergence;

@@ -10,8 +10,12 @@ pub(crate) struct HungThreads(Vec<libc::pid_t>);
 impl Member {
     /// Makes every write of the member to a file fail, or lets them succeed again.
     pub(crate) fn set_disk_full(&self, is_full: bool) {
-        let rlim_cur = if is_full { 0 } else { libc::RLIM_INFINITY };
-        let limit = libc::rlimit { rlim_cur, rlim_max: libc::RLIM_INFINITY };
+        self.limit_file_size(if is_full { 0 } else { libc::RLIM_INFINITY });
+    }
+
+    /// Makes a write fail at the point where its file would exceed `bytes`.
+    pub(crate) fn limit_file_size(&self, bytes: u64) {
+        let limit = libc::rlimit { rlim_cur: bytes, rlim_max: libc::RLIM_INFINITY };
         let pid = self.server().pid() as libc::pid_t;
         // SAFETY: `limit` is read during the call; nothing is written.
         let done = unsafe { libc::prlimit(pid, libc::RLIMIT_FSIZE, &limit, ptr::null_mut()) };

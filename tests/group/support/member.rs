@@ -7,7 +7,7 @@ use crate::common::server::TempDir;
 use crate::common::{Conn, Launch, Server, free_port, proc, wait_until};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,8 @@ pub(crate) struct Member {
     pub spare_port: u16,
     /// The address in the `group` line: the proxy's, if the group has one.
     pub address: String,
+    /// The binary for the next start, in place of this build.
+    pub binary: Option<PathBuf>,
     index: usize,
     /// The lines of the configuration file, which `start` writes.
     directives: Vec<(String, String)>,
@@ -53,6 +55,7 @@ impl Member {
             sentinel_port: port + 2,
             spare_port: port + 3,
             address: format!("127.0.0.1:{}", if network.is_some() { proxy_port(port) } else { port }),
+            binary: None,
             index,
             directives: Vec::new(),
             environment: Vec::new(),
@@ -94,7 +97,13 @@ impl Member {
         let text: String = self.directives.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
         fs::write(&file, text).unwrap_or_else(|e| panic!("writing {}: {e}", file.display()));
         let env: Vec<&str> = ["env"].into_iter().chain(self.environment.iter().map(String::as_str)).collect();
-        Launch::basalt().bare().port(self.port).again(&self.dir, &file).through(&env)
+        self.binary
+            .clone()
+            .map_or_else(Launch::basalt, Launch::of)
+            .bare()
+            .port(self.port)
+            .again(&self.dir, &file)
+            .through(&env)
     }
 
     /// Starts the process with the files that are in its folder, and waits until it answers.

@@ -2,7 +2,9 @@
 //! A command or option that a peer adds is thus sent without a change here, unless it has a new kind of argument.
 
 use super::values::Values;
-use crate::common::{Conn, Reply};
+use crate::common::Conn;
+pub(super) use crate::common::command_docs::Command;
+use crate::common::command_docs::{Argument, all_commands};
 use crate::differential::generator::{Args, words};
 use std::collections::BTreeSet;
 
@@ -13,21 +15,6 @@ const CLUSTER_ONLY: [&str; 2] = ["trimslots", "cluster|flushslot"];
 /// Commands that are replicated, although they are not flagged as writes.
 const ALSO_REPLICATED: [&str; 2] = ["pfcount", "publish"];
 
-pub(super) struct Command {
-    /// For example `set` or `xgroup|create`.
-    pub name: String,
-    pub group: String,
-    arguments: Vec<Argument>,
-}
-
-struct Argument {
-    name: String,
-    kind: String,
-    token: Option<String>,
-    flags: Vec<String>,
-    parts: Vec<Argument>,
-}
-
 /// One generated command.
 pub(super) struct Call {
     pub args: Args,
@@ -36,39 +23,10 @@ pub(super) struct Call {
 }
 
 pub(super) fn write_commands(conn: &mut Conn) -> Vec<Command> {
-    let top = conn.ok("COMMAND").items();
-    let all = top.iter().flat_map(|info| std::iter::once(info.clone()).chain(info.items()[9].items()));
-    let mut commands = Vec::new();
-    for info in all.map(|info| info.items()) {
-        let name = info[0].text();
-        if info[2].items().iter().any(|flag| flag.text() == "write") || ALSO_REPLICATED.contains(&name.as_str()) {
-            let docs = &conn.argv(&["COMMAND", "DOCS", &name]).items()[1];
-            commands.push(Command { name, group: text(docs, "group"), arguments: arguments(docs) });
-        }
-    }
+    let mut commands = all_commands(conn);
+    commands.retain(|it| it.flags.iter().any(|flag| flag == "write") || ALSO_REPLICATED.contains(&it.name.as_str()));
     commands.retain(|it| !LEFT_OUT_GROUPS.contains(&it.group.as_str()) && !CLUSTER_ONLY.contains(&it.name.as_str()));
-    // A server lists its commands in another order after each start.
-    commands.sort_by(|a, b| a.name.cmp(&b.name));
     commands
-}
-
-fn text(docs: &Reply, name: &str) -> String {
-    docs.get(name).expect(name).text()
-}
-
-fn list(docs: &Reply, name: &str) -> Vec<Reply> {
-    docs.get(name).map(|list| list.items()).unwrap_or_default()
-}
-
-fn arguments(docs: &Reply) -> Vec<Argument> {
-    let parse = |docs: &Reply| Argument {
-        name: text(docs, "name"),
-        kind: text(docs, "type"),
-        token: docs.get("token").map(|token| token.text()),
-        flags: list(docs, "flags").iter().map(Reply::text).collect(),
-        parts: arguments(docs),
-    };
-    list(docs, "arguments").iter().map(parse).collect()
 }
 
 impl Command {
@@ -91,13 +49,12 @@ impl Command {
     }
 
     fn add(&self, argument: &Argument, values: &mut Values, call: &mut Call) {
-        let has = |flag: &str| argument.flags.iter().any(|known| known == flag);
-        if has("optional") && values.rng.below(5) < 3 {
+        if argument.has("optional") && values.rng.below(5) < 3 {
             return;
         }
         let mut round = 0;
-        while round == 0 || has("multiple") && round < values.repeats {
-            if let Some(token) = argument.token.as_ref().filter(|_| round == 0 || has("multiple_token")) {
+        while round == 0 || argument.has("multiple") && round < values.repeats {
+            if let Some(token) = argument.token.as_ref().filter(|_| round == 0 || argument.has("multiple_token")) {
                 call.args.push(token.clone().into_bytes());
                 call.features.push(format!("{} {token}", self.name));
             }

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::group::simulator::{Dice, Persistence, damage_line};
 
 /// Returns the lines of two joins, three transfers and a hand-over, by their kind.
-fn samples() -> Vec<Vec<String>> {
+pub(super) fn samples() -> Vec<Vec<String>> {
     let mut cluster = Cluster::apart(1, 3, Persistence::Always, None);
     cluster.env.network.tapped = Some(Vec::new());
     cluster.unite(3);
@@ -30,10 +30,16 @@ fn samples() -> Vec<Vec<String>> {
 fn a_message_survives_its_encoding_but_not_the_loss_of_a_word() {
     for line in samples().concat() {
         assert_eq!(Message::decode(&line).expect("a message").encode(), line);
-        let cuts = line.trim_end().match_indices(' ').filter_map(|(end, _)| Message::decode(&line[..end]));
-        // The heartbeat of an earlier release ends before the inventory.
-        let earlier: Vec<bool> = cuts.map(|message| message.encode().ends_with(" earlier 0 \n")).collect();
-        assert_eq!(earlier, vec![true; usize::from(line.contains(" heartbeat "))], "{line}");
+        let filled_in = |(end, _)| Some(Message::decode(&line[..end])?.encode().split_off(end));
+        let defaults: Vec<String> = line.trim_end().match_indices(' ').filter_map(filled_in).collect();
+        // The messages of earlier releases end before the inventory, or before the cursors.
+        let expected: &[&str] = match line.split(' ').nth(2) {
+            Some("heartbeat") => &[" earlier 0 0 \n", " 0 \n"],
+            Some("get") => &[" 0 \n"],
+            Some("part") => &[" 0 0 \n"],
+            _ => &[],
+        };
+        assert_eq!(defaults, expected, "{line}");
     }
 }
 

@@ -12,6 +12,7 @@ mod cluster;
 mod copy;
 mod faults;
 mod fuzz;
+pub(crate) mod fuzz_entries;
 mod limits;
 mod losses;
 mod network;

@@ -8,7 +8,7 @@ use super::node::Node;
 use super::operator::{join, move_to};
 use super::slots_of;
 use crate::cluster::groups::{OwnUsers, SILENCE_MS, Wanted};
-use crate::group::catalog::UserList;
+use crate::group::catalog::{SMALL_FILE_BYTES, UserList};
 use crate::group::simulator::Persistence;
 
 /// The users in every group's configuration.
@@ -19,6 +19,9 @@ pub(super) struct Users {
     /// The document that a majority of each group has saved.
     pub documents: Vec<Vec<u8>>,
     pub revoked: BTreeSet<usize>,
+    /// The number of documents that primaries have begun to offer.
+    pub generations: u64,
+    pub fetched_bytes: usize,
 }
 
 /// A primary's state.
@@ -34,9 +37,18 @@ pub(super) fn configured() -> Vec<u8> {
     (0..USERS).flat_map(|user| format!("user {user} on\n").into_bytes()).collect()
 }
 
+/// Appends to a document. A small one is rewritten about every fourth time, so that short histories have both.
+fn amend(document: &mut Vec<u8>, cluster: u64, amendments: &[u8]) {
+    document.extend(amendments);
+    if document.len() < SMALL_FILE_BYTES && document.len().is_multiple_of(4) {
+        *document = UserList::parse(document, cluster).encode();
+    }
+}
+
 impl Users {
     pub(super) fn has(&self, group: usize, user: usize) -> bool {
-        String::from_utf8_lossy(&self.documents[group]).contains(&format!("user {user} "))
+        let document = String::from_utf8_lossy(&self.documents[group]);
+        document.rfind(&format!("user {user} ")) > document.rfind(&format!("-{user}\n"))
     }
 }
 
@@ -49,13 +61,21 @@ impl Node {
         }
         let (cluster, document) = (self.machine.cluster_id(), &mut env.users.documents[group]);
         if let Some((wanted, content)) = self.machine.take_document() {
-            let mut list = UserList::parse(document, cluster);
-            list.merge(&UserList::parse(&content, cluster), wanted == Wanted::AllUsers);
-            *document = list.encode();
+            env.users.fetched_bytes += content.len();
+            let list = UserList::parse(document, cluster);
+            amend(document, cluster, &list.merge(&UserList::parse(&content, cluster), wanted == Wanted::AllUsers));
             self.machine.on_merged(Ok(()));
         }
         if (cluster, &*document) != (self.users.offered.0, &self.users.offered.1) {
-            self.users.offered = (cluster, document.clone(), OwnUsers::confirmed(&UserList::parse(document, cluster)));
+            let (of, known, offered) = &mut self.users.offered;
+            if *of != cluster || known.is_empty() || !document.starts_with(known) {
+                env.users.generations += 1;
+                *offered = OwnUsers::begin(env.users.generations);
+                *of = cluster;
+                known.clear();
+            }
+            offered.extend(&document[known.len()..], &UserList::parse(document, cluster));
+            known.clone_from(document);
         }
         self.machine.offer_documents(&self.users.offered.2, &[], Vec::new);
         if !self.users.deleting.is_empty()
@@ -78,9 +98,9 @@ impl Cluster {
         let (machine, users, now_ms) = (&node.machine, &mut self.env.users, self.env.now_ms);
         if machine.is_in_cluster() && !machine.assignment().is_unverified && (deletes || users.has(group, user)) {
             let line = if deletes { String::new() } else { format!("user {user} on ~{now_ms}") };
-            let mut list = UserList::parse(&users.documents[group], machine.cluster_id());
-            list.change(&[user.to_string().into()], &UserList::parse(line.as_bytes(), 0), now_ms);
-            users.documents[group] = list.encode();
+            let list = UserList::parse(&users.documents[group], machine.cluster_id());
+            let amendments = list.change(&[user.to_string().into()], &UserList::parse(line.as_bytes(), 0), now_ms);
+            amend(&mut users.documents[group], list.cluster(), &amendments);
             node.users.deleting.extend(deletes.then_some(user));
             self.note(format!("g{group} sets user {user} to '{line}'"));
         }
@@ -133,4 +153,19 @@ fn a_deletion_during_a_partition_is_unconfirmed_and_then_spreads() {
 fn a_group_that_leaves_does_not_confirm_a_pending_deletion() {
     // In this history, g3 deletes a user and leaves while g1 has no primary. The oracle checks every tick.
     assert!(super::faults::run_history(71).env.oracle.violation.is_none());
+}
+
+#[test]
+fn groups_fetch_only_amendments_unless_a_difference_lasts() {
+    let mut cluster = Cluster::of_three(1, None);
+    let large = format!("#{},0,1,large\nuser large ~{}\n", cluster.records[0].cluster, "x".repeat(SMALL_FILE_BYTES));
+    cluster.env.users.documents[0].extend(large.bytes());
+    cluster.run_for(SILENCE_MS);
+    cluster.env.users.fetched_bytes = 0;
+    (0..USERS).for_each(|user| cluster.revoke(user % 3, user));
+    assert!((1..SMALL_FILE_BYTES).contains(&cluster.env.users.fetched_bytes), "{}", cluster.env.users.fetched_bytes);
+    // One group forgets a deletion that lies before its cursors.
+    cluster.env.users.documents[1].extend(b"-0\n");
+    cluster.run_for(3 * SILENCE_MS);
+    assert!(cluster.has_one_set_of_users());
 }

@@ -323,7 +323,7 @@ impl Outgoing {
     }
 }
 
-enum Frame<'a> {
+pub(in crate::control) enum Frame<'a> {
     Line(&'a str),
     /// A published message, with the ID of the sender's cluster.
     Publication(u64, Publication),
@@ -331,7 +331,7 @@ enum Frame<'a> {
 
 impl Frame<'_> {
     /// Returns the first frame and its length, if it is complete.
-    fn parse(input: &[u8]) -> Result<Option<(Frame<'_>, usize)>, &'static str> {
+    pub(in crate::control) fn parse(input: &[u8]) -> Result<Option<(Frame<'_>, usize)>, &'static str> {
         const MALFORMED: &str = "it does not speak Basalt's protocol";
         let Some(end) = input.iter().take(MAX_BUFFER_BYTES).position(|byte| *byte == b'\n') else {
             return if input.len() < MAX_BUFFER_BYTES { Ok(None) } else { Err(MALFORMED) };

@@ -11,7 +11,7 @@
 //!   tried to save the other groups' addresses. The two groups of a transfer need them after a restart.
 
 mod chores;
-mod links;
+pub(in crate::control) mod links;
 mod purged;
 
 use std::mem;

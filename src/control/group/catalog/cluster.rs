@@ -8,10 +8,11 @@
 use super::scripts::Scripts;
 use super::{CatalogSide, UNCONFIRMED, refusal_of_users};
 use crate::base::clock;
+use crate::base::random::random_u64;
 use crate::cluster::groups::{GroupCluster, OwnUsers, Wanted};
 use crate::commands::{Error, Outcome};
 use crate::group::Group;
-use crate::group::catalog::{Edit, MAJORITY_WAIT_MS, Receipt, Refusal, Roster, Topic, UserList, UserName};
+use crate::group::catalog::{Cursor, MAJORITY_WAIT_MS, Receipt, Refusal, Roster, Topic, UserList, UserName};
 use crate::script::Registry;
 use crate::shard::control::UsersEdit;
 use crate::shard::mesh::tasks::Answer;
@@ -23,9 +24,9 @@ const OVERRIDDEN: Error = Error::text("ERR Another group has changed the same us
 
 #[derive(Default)]
 pub(super) struct ClusterPart {
-    /// The users of the configuration, which count while there is no document.
-    pub configured: Vec<u8>,
     offered: OwnUsers,
+    /// The end of `offered` in the catalog's document.
+    offered_end: Cursor,
     /// The cluster and the document for which `offered` is or will be made, and whether it has been.
     latest: Option<(u64, Receipt, bool)>,
     merge: Option<Merge>,
@@ -73,34 +74,28 @@ impl ClusterPart {
 }
 
 impl CatalogSide {
-    fn user_list(&self, cluster: u64) -> UserList {
-        UserList::parse(self.users().unwrap_or(&self.cluster.configured), cluster)
-    }
-
     pub(super) fn write_users(&mut self, group: &Group, edit: UsersEdit) -> Result<Receipt, Error> {
         let place = group.outline().and_then(|outline| outline.assignment).filter(|it| it.cluster != 0 && !it.has_left);
-        let (content, names) = match (edit, place, &self.cluster.merge) {
-            (UsersEdit::Command { list, .. }, None, _) => (list, None),
+        let cluster = place.as_ref().map_or(0, |place| place.cluster);
+        let (own, _) = self.users.read(&self.catalog, cluster);
+        let (amendments, names) = match (edit, place, &self.cluster.merge) {
             (UsersEdit::Command { .. }, Some(place), _) if place.is_unverified => return Err(RECOVERING),
-            (UsersEdit::Command { list, names }, Some(place), _) => {
-                let mut own = self.user_list(place.cluster);
-                own.change(&names, &UserList::parse(&list, 0), clock::unix_ms());
-                (own.encode(), Some(names))
+            (UsersEdit::Command { list, names }, place, _) => {
+                (own.change(&names, &UserList::parse(&list, 0), clock::unix_ms()), place.map(|_| names))
             }
-            (UsersEdit::Merge, Some(place), Some(Merge::Applying { theirs, replaces })) => {
-                let old = self.user_list(place.cluster);
-                let mut new = old.clone();
-                new.merge(theirs, *replaces);
+            (UsersEdit::Merge, Some(_), Some(Merge::Applying { theirs, replaces })) => {
+                let amendments = own.merge(theirs, *replaces);
+                let taken = UserList::parse(&amendments, cluster);
+                let differs = |name: &UserName| taken.mentions(name) && taken.line_of(name) != own.line_of(name);
                 for change in &mut self.cluster.changes {
-                    change.is_overridden |= change.names.iter().any(|name| old.line_of(name) != new.line_of(name));
+                    change.is_overridden |= change.names.iter().any(differs);
                 }
-                (new.encode(), None)
+                (amendments, None)
             }
             (UsersEdit::Merge, ..) => return Err(UNCONFIRMED),
         };
-        let written =
-            self.catalog.write(&group.roster(|_| None), Topic::Users, Edit::Replace(content), clock::lease_ms());
-        let receipt = written.map_err(refusal_of_users)?;
+        let receipt =
+            self.users.write(&mut self.catalog, &group.roster(|_| None), amendments).map_err(refusal_of_users)?;
         self.cluster.changes.extend(names.map(|names| Change { receipt, names, is_overridden: false, answer: None }));
         Ok(receipt)
     }
@@ -158,31 +153,40 @@ impl CatalogSide {
             self.cluster.latest = None;
             return false;
         }
+        if self.cluster.latest.is_none_or(|(of, ..)| of != cluster) {
+            self.cluster.offered_end = Cursor::default();
+        }
         let current = self.catalog.receipt(roster, Topic::Users, now_ms);
         let known = self.cluster.latest.filter(|(of, receipt, _)| *of == cluster && receipt.is_for_same_write(current));
         let (_, receipt, mut is_offered) = known.unwrap_or((cluster, current, false));
         if !is_offered && self.catalog.verdict(roster, receipt, now_ms) == Some(true) {
-            (self.cluster.offered, is_offered) = (OwnUsers::confirmed(&self.user_list(cluster)), true);
+            let start = self.catalog.advance(Topic::Users, &mut self.cluster.offered_end);
+            if start == 0 {
+                self.cluster.offered = OwnUsers::begin(random_u64());
+            }
+            let (list, content) = self.users.read(&self.catalog, cluster);
+            self.cluster.offered.extend(&content[start..], list);
+            is_offered = true;
         }
         self.cluster.latest = Some((cluster, receipt, is_offered));
         is_offered
     }
 
     fn merge_users(
-        &self,
+        &mut self,
         io: &mut ShardIo,
         roster: &Roster<'_>,
         cluster: u64,
         content: &[u8],
         replaces: bool,
     ) -> Merge {
-        let (old, theirs) = (self.user_list(cluster), UserList::parse(content, cluster));
-        let mut new = old.clone();
-        new.merge(&theirs, replaces);
-        if new == old {
+        let theirs = UserList::parse(content, cluster);
+        let (own, _) = self.users.read(&self.catalog, cluster);
+        let amendments = own.merge(&theirs, replaces);
+        if amendments.is_empty() {
             return Merge::Confirming(self.catalog.receipt(roster, Topic::Users, clock::lease_ms()));
         }
-        io.post(0, Message::order(Order::MergeUsers(new.encode())));
+        io.post(0, Message::order(Order::MergeUsers(amendments)));
         Merge::Applying { theirs, replaces }
     }
 

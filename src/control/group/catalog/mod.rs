@@ -4,6 +4,7 @@
 mod cluster;
 mod files;
 mod scripts;
+mod users;
 
 use tracing::warn;
 
@@ -14,9 +15,9 @@ use crate::base::clock;
 use crate::commands::{Error, Outcome};
 use crate::config::{Config, KeyspaceEvents};
 use crate::group::Group;
-use crate::group::catalog::{Catalog, MAX_DOCUMENT_BYTES, Receipt, Refusal, Roster, SavedUsers, Topic};
+use crate::group::catalog::{Catalog, Cursor, MAX_DOCUMENT_BYTES, Receipt, Refusal, Roster, SavedUsers, Topic};
 use crate::script::Registry;
-use crate::shard::control::CatalogRequest;
+use crate::shard::control::{Adoption, CatalogRequest};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::node_state::READ_ONLY;
@@ -24,6 +25,7 @@ use crate::shard::{Message, ShardIo};
 use cluster::ClusterPart;
 use files::Files;
 use scripts::Scripts;
+use users::ParsedUsers;
 
 /// The token of the descriptor that signals a finished write of a file.
 pub(super) const SAVED_TOKEN: u32 = 41;
@@ -40,6 +42,9 @@ pub(super) struct CatalogSide {
     catalog: Catalog,
     files: Files,
     scripts: Scripts,
+    users: ParsedUsers,
+    /// The end of the users that the shards have been given.
+    adopted: Cursor,
     cluster: ClusterPart,
     /// Whether the first shard is applying users and logins.
     is_adopting: bool,
@@ -68,6 +73,8 @@ impl CatalogSide {
             machine.distrust_files();
         }
         let documents = documents.map(Option::unwrap_or_default);
+        let shapes = documents.each_ref().map(|(_, shape)| *shape);
+        let documents = documents.map(|(document, _)| document);
         let mut catalog = Catalog::new(config.group_replicate_acl, documents, &machine.roster(|_| None));
         machine.set_saved_users(catalog.saved_users());
         if catalog.saved_users().is_lost {
@@ -82,9 +89,12 @@ impl CatalogSide {
             catalog.on_applied(topic, catalog.document(topic).version);
         }
         Ok(CatalogSide {
-            catalog,
-            files: Files::open().map_err(|error| format!("The group's files in 'dir' cannot be used: {error}"))?,
+            files: Files::open(&catalog, shapes)
+                .map_err(|error| format!("The group's files in 'dir' cannot be used: {error}"))?,
             scripts: Scripts::default(),
+            users: ParsedUsers::default(),
+            adopted: catalog.end(Topic::Users),
+            catalog,
             cluster: ClusterPart::default(),
             is_adopting: false,
             has_logged_full: false,
@@ -99,12 +109,12 @@ impl CatalogSide {
         document.exists().then_some(&document.content[..])
     }
 
-    /// Keeps the users with which the shards start, if other groups may need them and there is no document.
+    /// Keeps the users with which the shards start, if the first document will need them.
     pub(super) fn set_first_users(&mut self, config: &Config, first: &Change) {
-        if config.cluster_enabled && config.group_replicate_acl && self.users().is_none() {
+        if config.group_replicate_acl && self.users().is_none() {
             let mut users = Users::new(&config.requirepass);
             users.apply(first);
-            self.cluster.configured = list::describe(&users);
+            self.users = ParsedUsers::new(list::describe(users.iter()));
         }
     }
 
@@ -114,6 +124,10 @@ impl CatalogSide {
 
     pub(super) fn start(&self, io: &mut ShardIo) {
         self.files.watch(io, SAVED_TOKEN);
+    }
+
+    pub(super) fn close(&mut self) {
+        self.files.close(&self.catalog);
     }
 
     pub(super) fn configure(&mut self, config: &Config) {
@@ -154,7 +168,17 @@ impl CatalogSide {
                 answer.send(io, KeyspaceEvents::parse(self.catalog.take_events()));
             }
             CatalogRequest::Read(answer) => {
-                answer.send(io, [Topic::Logins, Topic::Users].map(|topic| self.catalog.document(topic).clone()));
+                let start = self.catalog.advance(Topic::Users, &mut self.adopted);
+                let users = self.catalog.document(Topic::Users);
+                answer.send(
+                    io,
+                    Adoption {
+                        logins: self.catalog.document(Topic::Logins).clone(),
+                        version: users.version,
+                        list: users.content[start..].to_vec(),
+                        is_whole: start == 0 && users.exists(),
+                    },
+                );
             }
             CatalogRequest::Adopted { logins, users } => {
                 self.catalog.on_applied(Topic::Logins, logins);
@@ -176,14 +200,14 @@ impl CatalogSide {
         let link = |address: &str| links.either_link(address);
         let roster = group.roster(|to| link(to).map(|id| (u64::from(id.index) << 32) | u64::from(id.generation)));
         links.take_notes().into_iter().for_each(|note| self.catalog.on_note(note));
-        self.apply_scripts(registry);
+        self.scripts.apply(registry, &mut self.catalog);
         for (address, note) in self.catalog.step(&roster, now_ms) {
             if links.either_link(&address).is_some_and(|socket| !links.send_note(io, socket, &note)) {
                 self.catalog.on_unsent();
             }
         }
         // A promotion restores the scripts that a replica has flushed locally.
-        self.apply_scripts(registry);
+        self.scripts.apply(registry, &mut self.catalog);
         let is_outdated = [Topic::Logins, Topic::Users].into_iter().any(|topic| self.catalog.outdated(topic).is_some());
         if is_outdated && !std::mem::replace(&mut self.is_adopting, true) {
             io.post(0, Message::order(Order::AdoptUsers));
@@ -226,7 +250,7 @@ impl CatalogSide {
         roster: &Roster<'_>,
         loaded: Option<&[u8]>,
     ) -> Result<Receipt, Refusal> {
-        self.apply_scripts(registry);
+        self.scripts.apply(registry, &mut self.catalog);
         self.has_logged_full &= loaded.is_some();
         let load = |body| self.scripts.load(self.catalog.document(Topic::Scripts), &registry.keep(body), body);
         let edit = loaded.map_or_else(Scripts::flush, load);
@@ -238,14 +262,6 @@ impl CatalogSide {
             );
         }
         written
-    }
-
-    fn apply_scripts(&mut self, registry: &Registry) {
-        if let Some(applied) = self.catalog.outdated(Topic::Scripts) {
-            let document = self.catalog.document(Topic::Scripts);
-            self.scripts.apply(registry, document, applied);
-            self.catalog.on_applied(Topic::Scripts, document.version);
-        }
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::random::random_u64;
-use crate::group::catalog::{Document, Edit, Version};
+use crate::group::catalog::{Catalog, Cursor, Document, Edit, Topic, Version};
 use crate::script::{Registry, Sha};
 
 #[derive(Default)]
@@ -18,6 +18,7 @@ pub(super) struct Scripts {
     flush: [u8; 8],
     /// The scripts in the applied document.
     listed: HashSet<Sha>,
+    applied: Cursor,
 }
 
 fn with_length(body: &[u8]) -> Vec<u8> {
@@ -38,13 +39,19 @@ impl Scripts {
         Edit::Append([head, &with_length(body)].concat())
     }
 
-    /// Applies what `document` has beyond version `applied`. A shard compiles a script at its first use.
-    pub(super) fn apply(&mut self, registry: &Registry, document: &Document, applied: Version) {
+    /// Applies the document's new bytes. A shard compiles a script at its first use.
+    pub(super) fn apply(&mut self, registry: &Registry, catalog: &mut Catalog) {
+        let Some(applied) = catalog.outdated(Topic::Scripts) else { return };
+        if applied == Version::default() {
+            self.applied = Cursor::default();
+        }
+        let kept = catalog.advance(Topic::Scripts, &mut self.applied);
+        catalog.on_applied(Topic::Scripts, catalog.document(Topic::Scripts).version);
+        let document = catalog.document(Topic::Scripts);
         let Some(flush) = document.content.first_chunk::<8>() else { return };
         if std::mem::replace(&mut self.flush, *flush) != *flush {
             registry.flush_scripts();
         }
-        let kept = applied.bytes_kept_by(document.version);
         if kept == 0 {
             self.listed = HashSet::new();
         }

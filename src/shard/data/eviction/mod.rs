@@ -539,6 +539,14 @@ impl<'a> Evictor<'a> {
         self.enforce_maxmemory();
     }
 
+    /// Publishes the keys that a slot move has brought. Otherwise their former owner could find no evictable key on any
+    /// shard, and refuse a write.
+    pub(in crate::shard) fn on_keys_moved_in(&mut self) {
+        if self.gates.memory_limit {
+            self.publish_evictable();
+        }
+    }
+
     fn publish_key_count(&self) {
         let keys = if self.may_evict() { self.data.keyspace.evictable(self.data.policy.kind.is_volatile()) } else { 0 };
         own_report(self.env).evictable.store(keys, Ordering::Relaxed);

@@ -7,6 +7,7 @@ mod questions;
 
 use std::cell::Cell;
 use std::future::Future;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::journal::log::LogBlock;
 use crate::keyspace::ExpiryMode;
+use crate::observe::crash;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Overflow, OwnedArgs, Proto, Writer};
 use crate::runtime::task::Sender;
@@ -406,7 +408,7 @@ impl Shard {
         let call = TaskCall::of_client(core, &self.env, client, id, args);
         tasks.spawn(async move {
             let started = clock::ticks();
-            let outcome = work(call.clone()).await;
+            let outcome = crash::noting_command(id, pin!(work(call.clone()))).await;
             call.here(|shard, io| shard.finish_call(io, &call, id, outcome, started));
         });
     }

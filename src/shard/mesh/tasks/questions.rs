@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use slab::Slab;
 
+use crate::observe::crash;
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
 use crate::shard::control::ControlRequest;
@@ -117,7 +118,12 @@ where
     F: FnOnce(&mut Shard, &mut ShardIo, Answer<R>) + Send + 'static,
 {
     let (answer, result) = expect_answer::<R>(core);
-    run_on(core, to, Box::new(move |shard, io| f(shard, io, answer)));
+    let command = crash::last_command();
+    let job = move |shard: &mut Shard, io: &mut ShardIo| {
+        crash::note_command(command);
+        f(shard, io, answer);
+    };
+    run_on(core, to, Box::new(job));
     result
 }
 

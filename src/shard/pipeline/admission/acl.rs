@@ -7,15 +7,17 @@
 //! commands of an unrestricted user are not checked (`Session::needs_acl_check`).
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
 use crate::acl::member::begins_login;
-use crate::acl::{Change, Denial, User, Users};
+use crate::acl::{Change, Denial, User, Users, list};
 use crate::commands::clients::ClientInfo;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler, Outcome, Server};
 use crate::config::Config;
+use crate::group::short_digest;
 use crate::pubsub::{Kind, Registry};
 use crate::resp::{Args, Proto};
 use crate::session::batch::Batch;
@@ -34,6 +36,8 @@ const SELECT_DENIED_ERROR: Error = Error::text("NOPERM The SELECT before this co
 
 pub(crate) struct Access {
     pub users: Users,
+    /// The sum of the users' digests, on the first shard of a group's member that keeps its own users.
+    digest: Option<u16>,
     /// Denials on this shard since the last ACL LOG.
     pub recent: Log,
     /// The node-wide ACL log. Used only on the first shard.
@@ -42,7 +46,7 @@ pub(crate) struct Access {
 
 impl Access {
     pub(crate) fn new(config: &Config) -> Access {
-        Access { users: Users::new(&config.requirepass), recent: Log::default(), log: Log::default() }
+        Access { users: Users::new(&config.requirepass), digest: None, recent: Log::default(), log: Log::default() }
     }
 
     /// Looks up the ACL user of a script that another shard has sent. If this shard does not know the user, because an
@@ -51,11 +55,28 @@ impl Access {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
 
+    /// Changes the users, also on a group's ports. Users that are not replicated are compared with the other members'.
+    fn apply(&mut self, env: &Env, change: &Change) {
+        if let Some(ports) = env.group_ports() {
+            ports.publish_users(change);
+        }
+        if env.id == 0 && env.config.group.is_some() && !env.config.replicates_users() {
+            let sum = |users: &Users| {
+                users.iter().map(|user| short_digest(&list::describe([user]))).fold(0, u16::wrapping_add)
+            };
+            let (old, new) = self.users.preview(change);
+            let digest = self.digest.get_or_insert_with(|| sum(&self.users));
+            *digest = digest.wrapping_sub(sum(&old)).wrapping_add(sum(&new));
+            env.shared.replication.users_digest.store(*digest, Ordering::Relaxed);
+        }
+        self.users.apply(change);
+    }
+
     /// Applies a configuration change: a new `requirepass` replaces the passwords of the default user.
-    pub(crate) fn configure(&mut self, clients: &mut ClientTable, old: &Config, new: &Config) {
-        if new.requirepass != old.requirepass {
+    pub(crate) fn configure(&mut self, clients: &mut ClientTable, env: &Env, new: &Config) {
+        if new.requirepass != env.config.requirepass {
             let default = self.users.default_user().with_password(&new.requirepass);
-            self.users.apply(&Change { set: vec![default], ..Change::default() });
+            self.apply(env, &Change { set: vec![default], ..Change::default() });
             clients.update_users(&self.users);
         }
     }
@@ -230,8 +251,7 @@ impl Shard {
     /// Applies an ACL change, and closes each client whose user was deleted or may no longer use a subscribed channel.
     /// The client with ID `asking`, which made the change, gets its reply before it is closed.
     pub(crate) fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
-        self.access.users.apply(change);
-        self.env.show_users_to_group(&self.access.users);
+        self.access.apply(&self.env, change);
         let clients = self.clients.iter().map(|connection| &connection.client);
         // A member that has just started may have accepted a password that its group has revoked.
         let is_late = self.env.config.replicates_users() && self.env.is_catching_up() && asking.is_none();

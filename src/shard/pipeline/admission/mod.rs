@@ -67,7 +67,7 @@ use super::{Dispatch, Request, Step};
 use crate::base::transit::SMALL_BYTES;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Group, Handler, Outcome, Server};
-use crate::observe::monitor;
+use crate::observe::{crash, monitor};
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::clients::reserve::{is_link_command, refuse_reserved};
@@ -116,6 +116,7 @@ impl Shard {
                 return Step::Done;
             }
         };
+        crash::note_command(id);
         let request = &Request { id, command, args, known };
         if self.env.shared.blocked_moves.period().is_some() | client.has_awaited_moves
             && self.transactions.delay_for_due_moves(

@@ -199,7 +199,8 @@ impl KeyClaims<'_> {
             footprint.undeclared.insert(wanted);
         }
         match known {
-            Some(known) if known.has_image || known.was_read && write.is_none() => return hash,
+            Some(known) if known.was_read && write.is_none() => return hash,
+            Some(known) if known.has_image && !write.is_some_and(PlannedWrite::edits_string) => return hash,
             Some(_) => {}
             None if self.is_held_by_run(footprint, wanted) => footprint.add(name, footprint.transaction),
             None if !is_here => {
@@ -249,17 +250,25 @@ impl KeyClaims<'_> {
         let space = self.data.keyspace_with(hash.slot);
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;
-        if let Some(write) = write
+        if !known.has_image
+            && let Some(write) = write
             && let Some((value, expiry)) = space.unexpired_value(db, hash, key, footprint.now_ms)
             && (most > UndoCost::Small || !matches!(value, Held::Warm(ValueRef::Object(_))))
             && footprint.parts.save(db, hash, |saver| write.save_parts(value, expiry, saver))
         {
             return Ok(());
         }
-        if write.is_some() || space.has_due(db, hash, key, footprint.now_ms) {
+        if !known.has_image && (write.is_some() || space.has_due(db, hash, key, footprint.now_ms)) {
             let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
+            // An image keeps a replaced string in memory, so a script that rewrites many would double them all.
+            if image.has_long_string() && footprint.images.iter().any(|earlier| earlier.has_long_string()) {
+                return self.claim_whole_node(footprint);
+            }
             known.has_image = true;
             footprint.images.push(image);
+        }
+        if write.is_some_and(PlannedWrite::edits_string) && space.shares_long_string(db, hash, key) {
+            return self.claim_whole_node(footprint);
         }
         Ok(())
     }

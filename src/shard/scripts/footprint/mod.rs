@@ -472,6 +472,9 @@ impl Shard {
             self.script_effects().apply_deferred_effects(io, invocation, &mut footprint);
             self.pubsub.fix_audience(outer);
         }
+        if invocation.in_block {
+            self.transactions.block_loans = std::mem::take(&mut footprint.loans);
+        }
         let hold = footprint.hold;
         self.release_footprint(io, footprint);
         hold

@@ -4,6 +4,9 @@
 //! Every function except [`fork`] and [`discard`] is safe. `rustix` would not replace this module: it has no stable
 //! `fork`, `signalfd`, `getrusage` or `localtime_r`.
 
+pub(crate) mod fatal;
+pub(crate) mod symbols;
+
 use std::ffi::{CString, OsStr, c_char, c_int, c_short};
 use std::fs::File;
 use std::marker::PhantomData;
@@ -14,6 +17,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{io, mem, ptr, slice};
+
+use super::stack_text::StackText;
 
 /// Converts the result of a call that returns -1 and sets `errno` on failure.
 fn check_errno(result: c_int) -> io::Result<c_int> {
@@ -371,6 +376,30 @@ pub(crate) fn redirect_standard_streams(file: &File) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes the descriptor of `file` refer to `new`, in one step for all threads.
+pub(crate) fn replace_file(file: &File, new: &File) -> io::Result<()> {
+    // SAFETY: both descriptors are open, and stay open.
+    check_errno(unsafe { libc::dup3(new.as_raw_fd(), file.as_raw_fd(), libc::O_CLOEXEC) }).map(drop)
+}
+
+/// Writes directly to a descriptor, without the lock and the buffer that `std` has for the standard streams.
+pub(crate) fn write_all(fd: RawFd, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        // SAFETY: the kernel reads only `bytes`.
+        let written = unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) };
+        bytes = &bytes[usize::try_from(written).ok().filter(|n| *n > 0).ok_or_else(io::Error::last_os_error)?..];
+    }
+    Ok(())
+}
+
+/// Returns the calling thread's name as `top -H` shows it.
+pub(crate) fn thread_name() -> StackText<16> {
+    let mut name = [0u8; 16];
+    // SAFETY: the kernel writes at most 16 bytes.
+    unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
+    StackText::written_by(|out| out.write_all(name.split(|byte| *byte == 0).next().unwrap_or_default()))
+}
+
 // Signals
 
 /// Ignores `signal`. Has no effect on SIGKILL and SIGSTOP.
@@ -517,6 +546,13 @@ pub(crate) fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
     // SAFETY: the pointer and length come from a live vector.
     unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, 0) };
     entries.iter().map(|entry| entry.revents & events != 0).collect()
+}
+
+/// Returns whether a short write to `fd` would still block after `timeout`.
+pub(crate) fn stays_full(fd: RawFd, timeout: Duration) -> bool {
+    let mut entry = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
+    // SAFETY: `poll` accesses one local entry.
+    unsafe { libc::poll(&mut entry, 1, timeout.as_millis() as c_int) == 0 }
 }
 
 /// Sets `TCP_RTO_MAX_MS`. Fails with `ENOPROTOOPT` before Linux 6.15.
