@@ -17,6 +17,7 @@
 #   epoll       The suites that start a server, with the epoll driver.
 #   kernels     The release build in an emulated machine, on each kernel image in BASALT_KERNELS or else in /boot.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
+#   fuzz        Each target of tests/fuzz for ten minutes, with AddressSanitizer. Needs cargo-fuzz.
 #   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
 #
 # Each step that starts servers gets a new seed, and prints it. BASALT_TEST_SEED repeats one.
@@ -25,7 +26,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients libraries alerts epoll kernels asan miri)
+all_checks=(swarm seeds simulators properties sizes concurrency group transfers clients libraries alerts epoll kernels asan fuzz miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -197,8 +198,10 @@ check_asan() {
     target=$(rustc -vV | sed -n 's/^host: //p')
     # With --target, build scripts and macros stay uninstrumented, and the build gets a directory of its own.
     local cargo=(env RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo)
-    local options=(--features system-allocator --target "$target")
-    step "asan: leaf modules" "${cargo[@]}" test "${options[@]}" --lib -- "${leaf_modules[@]}"
+    local options=(--features address-sanitizer --target "$target")
+    step "asan: leaf modules" "${cargo[@]}" test "${options[@]}" --lib -- "${leaf_modules[@]}" base::slab::
+    # The leak check does not see slab blocks.
+    step "asan: leaks" "${cargo[@]}" test --features system-allocator --target "$target" --lib -- "${leaf_modules[@]}"
     before=$failures
     step "asan: build" "${cargo[@]}" build "${options[@]}"
     if [ "$failures" -ne "$before" ]; then
@@ -210,6 +213,14 @@ check_asan() {
     step "asan: suites" env "$server" cargo test --test suites -- differential:: atomicity:: --skip swarm
     # A node exits without freeing its data.
     swarm_step "asan: swarm" 600 "$server" BASALT_SWARM_PARTS=mixed ASAN_OPTIONS=detect_leaks=0
+}
+
+check_fuzz() {
+    if ! cargo fuzz --version >/dev/null 2>&1; then
+        summary+=("$(printf '%-28s %s' fuzz "skipped: run 'cargo install --locked cargo-fuzz'")")
+        return
+    fi
+    step fuzz tests/fuzz/run.sh "${BASALT_FUZZ_SECONDS:-600}"
 }
 
 check_miri() {

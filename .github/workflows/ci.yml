@@ -122,6 +122,8 @@ jobs:
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.check == 'alerts'
         run: sudo apt-get install -y --no-install-recommends prometheus
+      - if: matrix.check == 'fuzz'
+        run: sudo apt-get install -y --no-install-recommends llvm && cargo install --locked cargo-fuzz
       - if: matrix.check == 'miri'
         run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
       - run: tests/long.sh ${{ matrix.check }}
