@@ -1,6 +1,7 @@
 //! Commands that wait or run while their slot moves, or while the primary changes.
 
 use super::{SLOT_B, SPIN, after, assert_refused, fail_over, moved_to, primary, send, start, wait_for_blocked};
+use crate::common::conn::is_gone;
 use crate::common::{Conn, Reply, wait_until};
 use crate::group::support::{Cluster, Member, Route};
 use std::thread;
@@ -157,6 +158,7 @@ fn a_hand_over_keeps_connections_and_a_lost_quorum_closes_them() {
 fn a_block_that_outlasts_the_quorum_runs_to_its_end() {
     let mut cluster = start(&SHARDS);
     let leader = cluster[0].primary();
+    let epoch = cluster.info(0).number("group_epoch");
     let mut conn = after(&cluster[0][leader], "CONFIG RESETSTAT; MULTI; INCR b");
     conn.argv(&["EVAL", SPIN, "0", "1500"]);
     send(&mut conn, "EVAL redis.call('INCR','b') 1 b; INCR b; EXEC");
@@ -172,9 +174,18 @@ fn a_block_that_outlasts_the_quorum_runs_to_its_end() {
     });
     cluster[0][leader].set("group-timeout", "20000");
     others.iter().for_each(|member| cluster[0][*member].resume());
-    cluster[0].settle();
-    let value = cluster.router().run(&["GET", "b"]).unwrap().text_or_nil();
-    assert!(["(nil)", "3"].contains(&&*value), "{value}");
+    let read = || {
+        cluster[0].settle();
+        cluster.router().run(&["GET", "b"])
+    };
+    // The resumed members first read beacons from the time without a majority, and may seal the epoch for that. This
+    // can take effect after the group looks settled, and the primary then closes its clients.
+    let reply = read().unwrap_or_else(|error| {
+        let reply = read().unwrap();
+        assert!(is_gone(&error) && cluster.info(0).number("group_epoch") > epoch, "no election explains: {error}");
+        reply
+    });
+    assert!(["(nil)", "3"].contains(&&*reply.text_or_nil()), "{reply:?}");
 }
 
 #[test]
