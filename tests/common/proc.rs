@@ -25,10 +25,19 @@ fn status_field(path: &str, field: &str) -> Option<u64> {
 
 /// Whether all threads of a process are stopped.
 pub(crate) fn is_stopped(pid: u32) -> bool {
+    all_threads_have_state(pid, 'T')
+}
+
+/// Whether all threads of a process wait for an event.
+pub(crate) fn is_waiting(pid: u32) -> bool {
+    all_threads_have_state(pid, 'S')
+}
+
+fn all_threads_have_state(pid: u32, state: char) -> bool {
     tasks(pid).all(|dir| {
         let stat = fs::read_to_string(format!("{dir}/stat")).unwrap_or_default();
         // The state follows the name in parentheses, which may contain any character.
-        stat.rfind(')').is_some_and(|at| stat[at + 1..].trim_start().starts_with('T'))
+        stat.rfind(')').is_some_and(|at| stat[at + 1..].trim_start().starts_with(state))
     })
 }
 

@@ -31,6 +31,11 @@ fn launch_after(setup: &str, args: &[&str]) -> Launch {
     launch.args(&["--enable-debug-command", "yes", "--shards", "2"]).args(args)
 }
 
+/// A node answers PING while it still starts threads.
+fn wait_for_start(server: &Server) {
+    wait_until("the start is complete", || server.log().contains("Server initialized"));
+}
+
 fn crash(mut conn: Conn, subcommand: &str) {
     conn.send_raw(format!("DEBUG {subcommand}\r\n").as_bytes()).unwrap();
     assert!(conn.closed());
@@ -53,7 +58,7 @@ fn log_file(server: &Server) -> String {
 fn a_report_describes_the_node_and_names_the_function() {
     for (subcommand, signal, cause) in CRASHES {
         let mut server = launch(&[]).start();
-        wait_until("the start is complete", || server.log().contains("Server initialized"));
+        wait_for_start(&server);
         let [version, kernel, driver] =
             ["basalt_version", "os", "multiplexing_api"].map(|field| info_field(&mut server.conn(), field).unwrap());
         crash(server.conn(), subcommand);
@@ -77,6 +82,7 @@ fn the_crash_commands_are_off_by_default() {
 fn each_fatal_signal_from_outside_ends_the_node() {
     for signal in [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV, SIGSYS, SIGTRAP] {
         let mut server = launch(&["--replicaof", "127.0.0.1", &free_port().to_string()]).start();
+        wait_for_start(&server);
         server.signal(signal);
         assert_eq!(server.wait_for_end().signal(), Some(signal));
         let sender = format!("signal from process {}", std::process::id());
@@ -143,6 +149,7 @@ fn the_stack_leads_from_a_script_to_its_shard() {
 #[test]
 fn threads_that_crash_together_write_one_report() {
     let mut server = launch(&["--shards", "63", "--io-driver", "epoll"]).start();
+    wait_for_start(&server);
     signal_shards(&server, SIGBUS);
     assert_eq!(server.wait_for_end().signal(), Some(SIGBUS));
     assert_one_report(&server.log(), &["SIGBUS", "basalt::runtime::"]);
@@ -154,9 +161,8 @@ fn a_report_needs_no_memory_and_no_descriptor() {
     let mut conn = server.conn();
     conn.ok("PING");
     // A thread that is still starting would crash first, for lack of a signal stack.
-    wait_until("the start is complete", || server.log().contains("Server initialized"));
-    let is_waiting = |task: String| fs::read_to_string(format!("{task}/stat")).is_ok_and(|stat| stat.contains(") S "));
-    wait_until("all threads have started", || proc::tasks(server.pid()).all(is_waiting));
+    wait_for_start(&server);
+    wait_until("all threads have started", || proc::is_waiting(server.pid()));
     proc::limit_open_files(server.pid(), 3);
     let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the kernel only reads `none`.
