@@ -69,7 +69,7 @@ def profiles(build: Program, shards: int, loads: Sequence[Load]) -> Iterator[Cou
     with ExitStack() as stack:
         profile = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")), "profile")
         server = stack.enter_context(start_empty(under_callgrind(build, shards, profile), CPUS, patience=4))
-        server.connection.send_unanswered([data_set(STRINGS)])
+        server.connection.send_unanswered(data_set(STRINGS))
         connections = [stack.enter_context(closing(Connection(server.port))) for _ in range(CONNECTIONS)]
         for number, load in enumerate(loads, 1):
             pipelines = load.pipelines(WARM_UP_PIPELINES + COUNTED_PIPELINES, STRINGS)

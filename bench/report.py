@@ -18,7 +18,7 @@ Programs are taken from these variables, or else from the path:
     MEMCACHED                            for tier-reads and tier-full
     REJSON_MODULE, REDISBLOOM_MODULE     the modules' files, for module-*
 
-failover and absence also need nft, tier-data and tier-reads fio, always cc, connections openssl, and quorum
+failover and absence also need nft, tier-data and tier-reads fio, always and second-cpu* cc, connections openssl, and quorum
 /dev/net/tun. Each section runs in its own network namespace, which needs ip, and root or user namespaces.
 """
 
@@ -38,7 +38,7 @@ from pathlib import Path
 import cache
 import modules
 import scaling
-from harness import applying, ceilings, comparisons, everyday
+from harness import applying, ceilings, comparisons, everyday, second_core
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
 from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
 from harness.network import absences, streams, syncs
@@ -256,6 +256,26 @@ def two_threads(run: Run) -> list[Row]:
     return list(everyday.two_threads(run.beside_peers()))
 
 
+def second_cpu(run: Run) -> list[Row]:
+    """two shards beside one shard and two processes, under a generator that takes little CPU time"""
+    peers = [setup.program for setup in run.peers(*REDIS_AND_VALKEY)]
+    options = replace(run.bench(9, 0.3).options, peers=peers)
+    return list(second_core.gains(options, run.amount("keys", 500_000, 50_000)))
+
+
+def second_cpu_writes(run: Run) -> list[Row]:
+    """the same for SET with a replica, and in a full cache"""
+    return list(second_core.costs_of_writes(run.bench(9, 0.3).options, run.amount("keys", 500_000, 50_000)))
+
+
+def second_cpu_many_keys(run: Run) -> list[Row]:
+    """the same for GET and SET of 20 million keys; needs 10 GB"""
+    options = run.bench(9, 0.3).options
+    only = options.only or [scaling.pattern("^(GET|SET),")]
+    options = replace(options, only=only, skip=[*options.skip, scaling.pattern(second_core.PROCESSES)])
+    return list(second_core.gains(options, run.amount("keys", 20_000_000, 150_000)))
+
+
 def memory(run: Run) -> list[Row]:
     """resident bytes per string key and per small hash"""
     setups = [Setup(run.build), Setup(run.build, 3), *run.peers(*REDIS_AND_VALKEY)]
@@ -454,7 +474,10 @@ def module_waits(run: Run) -> list[Row]:
     return modules.waits(replace(run.with_modules(), megabytes=run.amount("MB", 100, 8), wait_rounds=run.rounds(3)))
 
 
-SIDE_BY_SIDE = unpipelined, epoll, many_keys, replica, always, quorum, large_values, connections, two_threads, apply
+SIDE_BY_SIDE = (
+    *(second_cpu, second_cpu_writes, second_cpu_many_keys),
+    *(unpipelined, epoll, many_keys, replica, always, quorum, large_values, connections, two_threads, apply),
+)
 # The sections that the headline quotes come first, so that an interrupted run has renewed them.
 SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
@@ -494,7 +517,7 @@ def parse_named_build(text: str) -> Program:
 
 def parse_arguments() -> argparse.Namespace:
     marked = [name for name, section in SECTIONS.items() if section in SIDE_BY_SIDE]
-    lines = (f"{'*' * (name in marked):2}{name:17}{section.__doc__}" for name, section in SECTIONS.items())
+    lines = (f"{'*' * (name in marked):2}{name:22}{section.__doc__}" for name, section in SECTIONS.items())
     epilog = "\n".join(["sections:", *lines])
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument

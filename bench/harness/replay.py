@@ -1,11 +1,11 @@
 """Pipelined loads that are encoded in advance."""
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from .programs import BenchError
-from .servers import VALUE, Server, encode
+from .servers import KEYS_PER_WRITE, VALUE, Server, encode
 
 LIMITER = "redis.call('incr',KEYS[1]) redis.call('expire',KEYS[1],600) return 1"
 # For each prefix, the number of string keys per key with that prefix.
@@ -42,9 +42,10 @@ def block(key: Callable[[str], str]) -> bytes:
     return b"".join(encode(*command) for command in commands)
 
 
+SET = Load("SET", 64, lambda key: encode("SET", key("k"), VALUE))
 LOADS = (
     Load("GET", 64, lambda key: encode("GET", key("k"))),
-    Load("SET", 64, lambda key: encode("SET", key("k"), VALUE)),
+    SET,
     Load("GET", 16, lambda key: encode("GET", key("k"))),
     Load("MGET of 100 keys", 1, lambda key: encode("MGET", *(key("k") for _ in range(100)))),
     Load("HGETALL of 20 fields", 16, lambda key: encode("HGETALL", key("h"))),
@@ -55,15 +56,15 @@ LOADS = (
 )
 
 
-def data_set(strings: int) -> bytes:
-    """Returns the commands that create the keys of all loads."""
+def data_set(strings: int) -> Iterator[bytes]:
+    """Yields the commands that create the keys of all loads, in groups."""
     fields = [f"field{number:05}" for number in range(40)]
     members = [word for number in range(200) for word in (f"{number}.5", f"m{number}")]
-    return b"".join(
-        encode(command, key_name(prefix, number), *rest)
-        for prefix, command, rest in (("k", "SET", [VALUE]), ("h", "HSET", fields), ("z", "ZADD", members))
-        for number in range(strings // STRINGS_PER_KEY[prefix])
-    )
+    for prefix, command, rest in ("k", "SET", [VALUE]), ("h", "HSET", fields), ("z", "ZADD", members):
+        template = encode(command, key_name(prefix, 0), *rest).replace(b":%012d" % 0, b":%012d")
+        numbers = range(strings // STRINGS_PER_KEY[prefix])
+        for first in numbers[::KEYS_PER_WRITE]:
+            yield b"".join(template % number for number in numbers[first : first + KEYS_PER_WRITE])
 
 
 def reply_bytes(server: Server, pipeline: bytes) -> int:
