@@ -1,5 +1,7 @@
 //! Cache prefetch hints.
 
+pub(crate) const LINE_BYTES: usize = 64;
+
 /// Prefetches the cache line at an address. Never faults, and may do nothing.
 #[inline]
 pub(crate) fn line<T>(at: *const T) {

@@ -215,7 +215,7 @@ impl Commands {
 
     /// Like [`Commands::resolve`], but does not check the argument count. A command with subcommands that is called
     /// without one resolves to itself.
-    #[inline]
+    #[inline(always)]
     pub fn lookup(&self, args: &Args<'_>) -> Option<CommandId> {
         let top = self.find(args.get(0))?;
         if args.len() == 1 || self.get(top).subcommands.is_empty() {
@@ -260,6 +260,12 @@ impl Commands {
     /// Returns the parent command if `id` is a subcommand, or else the command itself.
     pub fn container(&self, id: CommandId) -> &'static Command {
         self.get(CommandId(self.entries[id.index()].container))
+    }
+
+    /// Returns whether a command counts as an access to its keys even under CLIENT NO-TOUCH.
+    #[cold]
+    pub(crate) fn always_touches(&self, id: CommandId) -> bool {
+        self.get(id).name == "touch"
     }
 
     /// Returns whether `id` is a HELP subcommand.

@@ -69,6 +69,12 @@ impl LogBatch {
         self.bytes.is_empty()
     }
 
+    /// Makes room for `bytes` more bytes of commands.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+        self.count();
+    }
+
     /// Appends bytes of whole commands in a database.
     pub fn append(&mut self, db: usize, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
@@ -96,6 +102,19 @@ impl LogBatch {
         for run in &other.runs {
             self.append(run.db.into(), &other.bytes[from..run.end]);
             from = run.end;
+        }
+    }
+
+    /// Appends the commands between two marks of another batch.
+    #[inline]
+    pub(crate) fn extend_range(&mut self, other: &LogBatch, Range { start, end }: Range<LogMark>) {
+        let mut from = start.bytes;
+        for run in &other.runs[other.runs.partition_point(|run| run.end <= start.bytes)..] {
+            let to = run.end.min(end.bytes);
+            if from == to {
+                break;
+            }
+            self.append(run.db.into(), &other.bytes[std::mem::replace(&mut from, to)..to]);
         }
     }
 
@@ -161,7 +180,7 @@ pub struct LogBlock {
     growth: Provisional,
 }
 
-/// A position between two commands of a [`LogBlock`].
+/// A position between two commands of a [`LogBlock`] or a [`LogBatch`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogMark {
     bytes: usize,
@@ -190,17 +209,9 @@ impl LogBlock {
     }
 
     /// Appends the commands between two marks of another block.
-    pub fn extend_range(&mut self, other: &LogBlock, Range { start, end }: Range<LogMark>) {
-        let LogBatch { bytes, runs, .. } = &other.writes;
-        let mut from = start.bytes;
-        for run in &runs[runs.partition_point(|run| run.end <= start.bytes)..] {
-            let to = run.end.min(end.bytes);
-            if from == to {
-                break;
-            }
-            self.writes.append(run.db.into(), &bytes[std::mem::replace(&mut from, to)..to]);
-        }
-        self.count += end.count - start.count;
+    pub fn extend_range(&mut self, other: &LogBlock, range: Range<LogMark>) {
+        self.count += range.end.count - range.start.count;
+        self.writes.extend_range(&other.writes, range);
     }
 
     /// Adds `count` commands, which `write` appends.
@@ -305,6 +316,18 @@ impl Log {
         self.open.clear();
     }
 
+    /// Returns the end of the batch that is being filled.
+    #[inline]
+    pub(crate) fn open_end(&self) -> LogMark {
+        LogMark { bytes: self.open.bytes.len(), count: 0 }
+    }
+
+    /// Exchanges the batch that is being filled for an empty one, without copying its commands.
+    pub(crate) fn swap_open(&mut self, empty: &mut LogBatch) {
+        debug_assert!(empty.is_empty(), "writes would be logged twice");
+        std::mem::swap(&mut self.open, empty);
+    }
+
     /// Stops collecting the writes of a MULTI block or script, and returns them.
     pub fn leave_block(&mut self) -> LogBlock {
         let mut block = self.block.take().unwrap_or_default();
@@ -344,8 +367,7 @@ impl Log {
             batch.count();
         }
         // Preallocate the next batch, because a busy shard usually writes about as much as in the previous tick.
-        self.open.bytes.reserve(keep.min(batch.bytes.len()));
-        self.open.count();
+        self.open.reserve(keep.min(batch.bytes.len()));
         sequencer.submit(&batch);
         batch.number = sequencer.reserve();
         Some(batch)

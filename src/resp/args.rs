@@ -12,8 +12,9 @@ use crate::base::memory::good_size;
 use crate::base::transit::{Transit, capacity_of};
 
 /// The location of one argument: a range of the buffer or, for a large argument, an index into the separate
-/// allocations.
+/// allocations. It has no alignment, so that an [`ArgStream`](super::ArgStream) can keep it among bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed)]
 pub struct Span {
     start: u32,
     len: u32,
@@ -136,10 +137,13 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the size of the command as a multibulk request.
+    #[inline(always)]
     pub fn request_bytes(&self) -> usize {
-        if self.framed > 0 {
-            return self.framed;
-        }
+        if self.framed > 0 { self.framed } else { self.encoded_bytes() }
+    }
+
+    #[inline(never)]
+    fn encoded_bytes(self) -> usize {
         let header = |number: usize| "*0\r\n".len() + number.checked_ilog10().unwrap_or(0) as usize;
         header(self.len()) + self.iter_from(0).map(|arg| header(arg.len()) + arg.len() + "\r\n".len()).sum::<usize>()
     }

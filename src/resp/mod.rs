@@ -7,6 +7,8 @@
 //!
 //! Knows nothing about commands, connections or sockets.
 
+#[expect(unsafe_code)]
+mod arg_stream;
 mod args;
 mod attachment;
 mod cold;
@@ -18,6 +20,7 @@ pub(crate) mod reply;
 mod verify;
 mod writer;
 
+pub(crate) use arg_stream::{ArgStream, ArgsAt};
 pub(crate) use args::LargeArgs;
 pub use args::{Args, OwnedArgs, Span};
 pub(crate) use attachment::MAX_REPLY_BYTES;

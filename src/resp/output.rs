@@ -330,6 +330,27 @@ impl Out {
         self.buf.extend_from_slice(&other.buf[start.bytes..end.bytes]);
     }
 
+    /// Appends the content between two marks of `other`, unless the node lacks the memory. The output is then incomplete.
+    /// Returns the size that it has gained.
+    #[inline(always)]
+    pub(crate) fn try_append_range(&mut self, other: &Out, range: Range<Mark>) -> usize {
+        let bytes = &other.buf[range.start.bytes..range.end.bytes];
+        if range.start.attached != range.end.attached || !self.has_room_for(bytes.len()) {
+            return self.grow_and_append(other, range);
+        }
+        self.buf.extend_from_slice(bytes);
+        bytes.len()
+    }
+
+    #[inline(never)]
+    fn grow_and_append(&mut self, other: &Out, range: Range<Mark>) -> usize {
+        let before = self.len();
+        if self.try_reserve(range.end.bytes - range.start.bytes) {
+            self.append_range(other, range);
+        }
+        self.len() - before
+    }
+
     /// Like [`Out::append_range`], but moves the attachments out of `other` instead of cloning them. Empty placeholders
     /// remain, so every [`Mark`] into `other` stays valid.
     pub fn take_range(&mut self, other: &mut Out, range: Range<Mark>) {

@@ -13,13 +13,13 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::keyspace::KeyHash;
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, LargeArgs, Mark, Out, Overflow, Proto, Span};
+use crate::resp::{ArgStream, Args, ArgsAt, Mark, Out, Overflow, Proto};
 use crate::runtime::SocketId;
 use crate::session::hold::Hold;
 use crate::transaction::watch::Watched;
 
 /// The client and session settings that a command runs with.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
     /// The connection that awaits the reply.
     pub socket: SocketId,
@@ -50,13 +50,7 @@ pub(crate) struct Request {
     pub slot: Option<u16>,
     /// The hash of the command's key, once it has been computed.
     pub hash: Option<KeyHash>,
-    /// Whether the stored bytes are the original RESP frame from the client.
-    framed: bool,
-    first_byte: usize,
-    bytes: u32,
-    first_span: usize,
-    spans: u32,
-    first_large_arg: usize,
+    args: ArgsAt,
 }
 
 /// The result of executing a request.
@@ -93,9 +87,7 @@ pub(crate) enum Verdict {
 
 #[derive(Default)]
 pub(crate) struct Batch {
-    data: Vec<u8>,
-    spans: Vec<Span>,
-    large_args: LargeArgs,
+    args: ArgStream,
     pub requests: Vec<Request>,
     pub replies: Out,
     pub responses: Vec<Response>,
@@ -111,65 +103,24 @@ const MAX_REUSED_BYTES: usize = 256 * 1024;
 impl Batch {
     /// Appends a command and returns the size of its arguments in bytes. `slot` is the slot of its key, if known.
     pub(crate) fn push(&mut self, origin: Origin, command: CommandId, args: &Args<'_>, slot: Option<u16>) -> usize {
-        let (first_byte, first_span, first_big) = (self.data.len(), self.spans.len(), self.large_args.len());
-        let bytes_before = first_byte + self.large_args.bytes();
-        if let Some(frame) = args.frame() {
-            let (_, spans, _) = args.parts();
-            self.data.extend_from_slice(frame);
-            self.spans.extend_from_slice(spans);
-        } else {
-            for i in 0..args.len() {
-                match args.separate(i) {
-                    Some(big) => {
-                        self.spans.push(Span::separate(self.large_args.len() - first_big));
-                        self.large_args.push(big.clone());
-                    }
-                    None => {
-                        let arg = args.get(i);
-                        self.spans.push(Span::inline(self.data.len() - first_byte, arg.len()));
-                        self.data.extend_from_slice(arg);
-                    }
-                }
-            }
-        }
-        self.requests.push(Request {
-            origin,
-            command,
-            slot,
-            hash: None,
-            framed: args.frame().is_some(),
-            first_byte,
-            // The parser rejects requests that would overflow a `u32`.
-            bytes: (self.data.len() - first_byte) as u32,
-            first_span,
-            spans: args.len() as u32,
-            first_large_arg: first_big,
-        });
+        self.requests.push(Request { origin, command, slot, hash: None, args: self.args.end() });
         self.count();
-        self.data.len() + self.large_args.bytes() - bytes_before
+        self.args.push(args)
     }
 
     #[inline]
     fn count(&mut self) {
-        let Batch { data, spans, requests, responses, transit, .. } = self;
-        transit.cover([
-            data.capacity(),
-            capacity_of(spans),
-            capacity_of(requests),
-            capacity_of(responses),
-            size_of::<Batch>(),
-        ]);
+        self.transit.cover([capacity_of(&self.requests), capacity_of(&self.responses), size_of::<Batch>()]);
     }
 
-    /// Returns the size of the arguments, excluding large ones that are stored separately.
+    /// Returns the memory that the arguments take, excluding large ones that are stored separately.
     pub(crate) fn bytes(&self) -> usize {
-        self.data.len()
+        self.args.copied_bytes()
     }
 
     /// Returns the memory that the batch holds, including large arguments.
     pub(crate) fn held_bytes(&self) -> usize {
-        let spans = self.spans.len() * size_of::<Span>();
-        self.data.len() + spans + self.large_args.bytes()
+        self.args.copied_bytes() + self.args.large_bytes()
     }
 
     /// Returns whether the batch belongs to heavy clients, which send long pipelines or slow commands. Their commands
@@ -185,13 +136,14 @@ impl Batch {
     }
 
     /// Returns the arguments of a request.
+    #[inline]
     pub(crate) fn args(&self, request: &Request) -> Args<'_> {
-        let data = &self.data[request.first_byte..request.first_byte + request.bytes as usize];
-        let spans = &self.spans[request.first_span..request.first_span + request.spans as usize];
-        if request.framed {
-            return Args::framed(data, spans);
-        }
-        Args::new(data, spans, &self.large_args[request.first_large_arg..])
+        self.args.get(request.args)
+    }
+
+    /// Iterates over the commands with their arguments.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (CommandId, Args<'_>)> {
+        self.requests.iter().map(|request| (request.command, self.args(request)))
     }
 
     /// Calls `execute` for each request in the index range `which`. The callback must write exactly one reply and
@@ -224,7 +176,7 @@ impl Batch {
 
     /// Empties the batch for reuse. Returns `None` if it has grown too large to keep.
     pub(crate) fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
-        if self.data.capacity() + self.replies.buf.capacity() > threshold!(MAX_REUSED_BYTES) {
+        if self.args.capacity() + self.replies.buf.capacity() > threshold!(MAX_REUSED_BYTES) {
             return None;
         }
         self.clear();
@@ -232,9 +184,7 @@ impl Batch {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.data.clear();
-        self.spans.clear();
-        self.large_args.clear();
+        self.args.clear();
         self.requests.clear();
         self.replies.clear();
         self.responses.clear();

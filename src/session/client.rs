@@ -520,10 +520,10 @@ impl Client {
         }
     }
 
-    /// Returns whether a command updates the LRU/LFU data of its keys. Under CLIENT NO-TOUCH, only TOUCH does.
+    /// Returns whether a command updates the LRU/LFU data of its keys.
     #[inline]
     pub(crate) fn touches(&self, commands: &Commands, id: CommandId) -> bool {
-        !self.session.no_touch || commands.get(id).name == "touch"
+        !self.session.no_touch || commands.always_touches(id)
     }
 
     /// Clears the CLIENT CACHING flag after a command. The flag stays set after a CLIENT subcommand, and while commands

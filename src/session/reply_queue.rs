@@ -26,6 +26,16 @@ enum Slot {
     Ready { start: Mark, end: Mark },
 }
 
+impl Slot {
+    #[inline]
+    fn request_bytes(&self) -> usize {
+        match self {
+            Slot::Waiting { bytes, .. } => *bytes,
+            Slot::Ready { .. } => 0,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Replies {
     slots: VecDeque<Slot>,
@@ -39,6 +49,8 @@ pub(crate) struct Replies {
     pushes: BTreeMap<u32, Vec<Range<Mark>>>,
     /// Whether the queue may contain the reply to a command on keys. It is false if only PUBLISH replies are pending.
     awaits_key_command: bool,
+    /// Whether the queue may await a reply that is discarded.
+    awaits_muted: bool,
     /// The total size of the commands whose replies are pending.
     awaited_bytes: usize,
     /// The weight of the sequenced commands since the queue was last empty.
@@ -107,12 +119,14 @@ impl Replies {
         self.wait_for_publish(on, muted)
     }
 
-    /// Reserves the next place in the queue for the reply to a sequenced command or block, and returns its sequence
-    /// number. `weight` is a positive measure of its size.
+    /// Reserves the next `count` places in the queue for the replies to sequenced commands or blocks. `weight` is a
+    /// positive measure of their size.
     #[inline]
-    pub(crate) fn wait_in_sequence(&mut self, on: ExecutorId, muted: bool, weight: usize) -> u32 {
+    pub(crate) fn wait_in_sequence(&mut self, on: ExecutorId, muted: bool, count: usize, weight: usize) {
         self.sequenced_weight += weight;
-        self.wait(on, muted)
+        self.awaits_key_command = true;
+        self.awaits_muted |= muted;
+        self.slots.extend((0..count).map(|_| Slot::Waiting { on, muted, bytes: 0 }));
     }
 
     /// Returns whether the pending replies are those of sequenced commands, which later commands must follow.
@@ -187,22 +201,44 @@ impl Replies {
     /// discarded.
     #[inline]
     pub(crate) fn answer_with(&mut self, sequence: u32, out: &mut Out, write: impl FnOnce(&mut Out)) -> bool {
+        self.answer_series(sequence, 1, out, |out, _| {
+            write(out);
+            1
+        })
+    }
+
+    /// Accepts one or more of `count` consecutive replies to sequenced commands, from number `sequence` on. `write` gets
+    /// a buffer and the most replies that it may append, and returns their number. Returns false if they were discarded.
+    #[inline(always)]
+    pub(crate) fn answer_series(
+        &mut self,
+        sequence: u32,
+        count: usize,
+        out: &mut Out,
+        write: impl FnOnce(&mut Out, usize) -> usize,
+    ) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;
         let Some(&Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
             debug_assert!(false, "no slot is waiting for this reply");
-            write(&mut Out::default());
+            write(&mut Out::default(), count);
             return false;
         };
         self.awaited_bytes -= bytes;
         let (start, slots_before, bytes_before) = (self.stash_end(), self.slots.len(), out.len());
+        // A reply needs an entry of its own if it is stashed or discarded, or if a push may follow it.
+        let max_count = if index == 0 && !self.awaits_muted && self.pushes.is_empty() { count } else { 1 };
         let target = if index == 0 { &mut *out } else { &mut self.stash };
         let before = target.end();
-        write(target);
+        let further = write(target, max_count) - 1;
         if muted {
             target.truncate(before);
         }
         if index == 0 {
             self.pop(out);
+            if further > 0 {
+                self.awaited_bytes -= self.slots.drain(..further).map(|slot| slot.request_bytes()).sum::<usize>();
+                self.head = self.head.wrapping_add(further as u32);
+            }
             if !matches!(self.slots.front(), Some(Slot::Waiting { .. })) || !self.stash.buf.is_empty() {
                 self.release(out);
             }
@@ -243,7 +279,9 @@ impl Replies {
         if self.slots.is_empty() {
             self.stash.clear();
             self.dropped = Mark::default();
-            (self.awaits_key_command, self.sequenced_weight) = (false, 0);
+            self.awaits_key_command = false;
+            self.awaits_muted = false;
+            self.sequenced_weight = 0;
         } else if self.stash.buf.len() > threshold!(STASH_COMPACTION_THRESHOLD_BYTES) {
             self.compact();
         }
@@ -303,6 +341,29 @@ mod tests {
         replies.answer(first, &answer, at(6)..at(10), &mut out);
         assert_eq!(out.buf, b"one two three ");
         assert!(replies.is_empty());
+    }
+
+    #[test]
+    fn a_series_is_answered_together_only_at_the_front_and_without_pushes() {
+        let (mut replies, mut out) = (Replies::default(), Out::default());
+        replies.wait_in_sequence(0, false, 6, 6);
+        replies.add_request_bytes(100);
+        let mut answer = |replies: &mut Replies, sequence: u32, count| {
+            let mut written = 0;
+            replies.answer_series(sequence, count, &mut out, |out, max_count| {
+                out.buf.extend((sequence..).take(max_count).map(|number| b'0' + number as u8));
+                written = max_count;
+                max_count
+            });
+            written
+        };
+        assert_eq!(answer(&mut replies, 2, 4), 1);
+        replies.insert_after(0, |stash| stash.buf.push(b'p'));
+        assert_eq!([answer(&mut replies, 0, 2), answer(&mut replies, 1, 1)], [1, 1]);
+        assert_eq!((replies.len(), replies.awaited_bytes()), (3, 100));
+        assert_eq!(answer(&mut replies, 3, 3), 3);
+        assert_eq!((replies.len(), replies.awaited_bytes(), replies.next_sequence()), (0, 0, 6));
+        assert_eq!(to_client_text(&out), "0p12345");
     }
 
     #[test]

@@ -40,6 +40,12 @@ impl Window {
         is_reached
     }
 
+    /// Returns how many more replies a client that awaits `pending` replies may order before it must pause.
+    #[inline]
+    pub(crate) fn room_after(&self, pending: usize) -> usize {
+        self.replies.saturating_sub(pending)
+    }
+
     /// Returns whether a paused client that awaits `pending` replies may resume.
     #[inline]
     pub(crate) fn has_room_after(&self, pending: usize) -> bool {

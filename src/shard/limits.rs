@@ -65,8 +65,8 @@ pub(crate) const UNDEFERRED_REPLY_BYTES: usize = 32 * 1024;
 /// How long deferred reads wait for a client that reads nothing. Their copies keep old data alive, so the replies are
 /// then written, and fall under the limits on output.
 pub(crate) const DEFERRED_READ_WAIT_MS: u64 = 30_000;
-/// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.
-pub(crate) const FRAGMENT_KEYS: usize = 64;
+/// The keys of a bundle that an owner prefetches and runs in one step. They fit in the L1 cache.
+pub(crate) const FRAGMENTS_PER_STEP: usize = 32;
 /// The running time of a command from which other shards route around its shard. That costs a pipeline one round trip.
 pub(crate) const SLOW_COMMAND_US: usize = 2000;
 /// Number of times that a bundle is offered while its keys keep getting locked. Its commands then take locks.

@@ -14,6 +14,7 @@
 mod large;
 #[cfg(test)]
 mod tests;
+mod whole;
 
 use std::borrow::Cow;
 
@@ -23,6 +24,7 @@ use crate::base::transit::{Transit, capacity_of};
 use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted_into;
 pub use large::{FIRST_STEP_BYTES, LargeBulk, TRUSTED_BYTES};
+pub(crate) use whole::{WholeCommand, WholeParser};
 
 /// Redis's `PROTO_INLINE_MAX_SIZE`: the maximum size of an inline command and of a length line.
 pub const MAX_INLINE_BYTES_DEFAULT: usize = 64 * 1024;
@@ -265,12 +267,12 @@ impl Parser {
     /// that completes the command.
     #[inline(never)]
     fn parse_whole_command(&mut self, input: &[u8], limits: &Limits) -> bool {
-        let Some((count @ 1.., rest)) = parse_short_length_line(input, b'*') else { return false };
+        let Some((count @ 1.., at)) = parse_short_length_line(input, 0, b'*') else { return false };
         if count as i64 > limits.max_multibulk || !limits.authenticated || input.len() > MAX_INPUT_BYTES {
             return false;
         }
         self.searched = 0;
-        self.parse_whole_arguments(input, rest, count, limits);
+        self.parse_whole_arguments(input, at, count, limits);
         self.stage = if self.remaining == 0 { Stage::Done } else { Stage::Length };
         self.transit.cover([capacity_of(&self.spans)]);
         self.remaining == 0
@@ -307,7 +309,7 @@ impl Parser {
         }
         loop {
             if self.stage == Stage::Length && self.searched == 0 {
-                self.parse_whole_arguments(input, &input[self.pos..], self.remaining, limits);
+                self.parse_whole_arguments(input, self.pos, self.remaining, limits);
             }
             self.transit.cover([capacity_of(&self.spans)]);
             if self.remaining == 0 {
@@ -327,22 +329,11 @@ impl Parser {
         Ok(Parsed::Command { consumed: self.pos })
     }
 
-    /// Consumes up to `remaining` arguments from `rest`, the unparsed end of `input`, while each is small, has fully
-    /// arrived, and has a plain `$<digits>` length line.
+    /// Consumes up to `remaining` arguments from offset `at` on, as far as they are small and whole.
     #[inline(always)]
-    fn parse_whole_arguments(&mut self, input: &[u8], mut rest: &[u8], mut remaining: usize, limits: &Limits) {
+    fn parse_whole_arguments(&mut self, input: &[u8], at: usize, remaining: usize, limits: &Limits) {
         let max_len = limits.max_bulk_bytes.min(UNAUTHENTICATED_MAX_BULK_BYTES) as usize;
-        while remaining > 0
-            && let Some((len, payload)) = parse_short_length_line(rest, b'$')
-            && len <= max_len
-            && let Some(next) = payload.get(len + 2..)
-        {
-            self.spans.push(Span::inline(input.len() - payload.len(), len));
-            remaining -= 1;
-            rest = next;
-        }
-        self.remaining = remaining;
-        self.pos = input.len() - rest.len();
+        (self.pos, self.remaining) = take_whole_arguments(input, at, remaining, max_len, &mut self.spans);
     }
 
     fn parse_length(&mut self, input: &[u8], limits: &Limits) -> Result<Option<Parsed>, ProtocolError> {
@@ -450,22 +441,50 @@ impl Parser {
     }
 }
 
-/// Parses `<marker><one to seven digits>\r` and the byte after it. Returns the number and the remaining input. Returns
-/// `None` for any other input, which then takes the slow path.
+/// Adds the spans of up to `remaining` arguments from offset `at` on, while each has fully arrived, has a plain
+/// `$<digits>` length line, and has at most `max_len` bytes. Returns the offset after them, and the number still missing.
 #[inline(always)]
-fn parse_short_length_line(input: &[u8], marker: u8) -> Option<(usize, &[u8])> {
-    const MAX_VALUE: usize = 9_999_999;
-    let [first, digit @ b'0'..=b'9', _, _, ..] = input else { return None };
-    if *first != marker {
-        return None;
+fn take_whole_arguments(
+    input: &[u8],
+    mut at: usize,
+    mut remaining: usize,
+    max_len: usize,
+    spans: &mut Vec<Span>,
+) -> (usize, usize) {
+    while remaining > 0
+        && let Some((len, start)) = parse_short_length_line(input, at, b'$')
+        && len <= max_len
+        && start + len + 2 <= input.len()
+    {
+        spans.push(Span::inline(start, len));
+        remaining -= 1;
+        at = start + len + 2;
     }
-    let mut value = usize::from(digit - b'0');
-    let mut rest = &input[2..];
+    (at, remaining)
+}
+
+/// Parses `<marker><one to seven digits>\r` and the byte after it, at offset `at`. Returns the number and the offset after
+/// the line. Returns `None` for other input, or if the line has one digit and ends the input. The slow path then takes it.
+#[inline(always)]
+fn parse_short_length_line(input: &[u8], at: usize, marker: u8) -> Option<(usize, usize)> {
+    const MAX_VALUE: usize = 9_999_999;
+    let value_of = |digit: u8| usize::from(digit - b'0');
+    let line = input.get(at..)?;
+    let mut value = match *line.first_chunk::<5>()? {
+        [first, ..] if first != marker => return None,
+        [_, ones @ b'0'..=b'9', b'\r', _, _] => return Some((value_of(ones), at + 4)),
+        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', next, _] => match value_of(tens) * 10 + value_of(ones) {
+            value if next == b'\r' => return Some((value, at + 5)),
+            value => value,
+        },
+        _ => return None,
+    };
+    let mut rest = &line[3..];
     loop {
         match rest {
-            [b'\r', _, after @ ..] => return Some((value, after)),
-            [digit @ b'0'..=b'9', _, _, ..] if (1..=MAX_VALUE / 10).contains(&value) => {
-                value = value * 10 + usize::from(digit - b'0');
+            [b'\r', _, after @ ..] => return Some((value, input.len() - after.len())),
+            [digit @ b'0'..=b'9', _, _, ..] if value <= MAX_VALUE / 10 => {
+                value = value * 10 + value_of(*digit);
                 rest = &rest[1..];
             }
             _ => return None,

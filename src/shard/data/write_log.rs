@@ -9,7 +9,7 @@ use crate::base::swarm::threshold;
 use crate::base::write_waits::WaitReason;
 use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
-use crate::journal::log::{Log, LogBatch, LogBlock};
+use crate::journal::log::{Log, LogBatch, LogBlock, LogMark};
 use crate::resp::Args;
 use crate::runtime::CONTROL;
 use crate::session::table::ClientTable;
@@ -32,7 +32,9 @@ impl Data {
     /// expiring or evicting keys.
     #[inline(never)]
     pub(super) fn log_write(&mut self, database: usize, args: &Args<'_>, changed: bool) {
-        self.log_removals();
+        if self.has_removals() {
+            self.log_removals();
+        }
         if !changed || self.is_unlogged {
             return;
         }
@@ -65,13 +67,24 @@ impl Data {
         }
     }
 
+    /// Logs the pending removals, and returns the end of the open batch.
+    #[inline]
+    pub(crate) fn log_end(&mut self) -> LogMark {
+        if self.log.is_on() && self.has_removals() {
+            self.log_removals();
+        }
+        self.log.open_end()
+    }
+
+    #[inline]
+    fn has_removals(&self) -> bool {
+        !self.keyspace.removals.is_empty() || self.borrowed.as_ref().is_some_and(|keys| !keys.removals.is_empty())
+    }
+
     /// Returns whether no write is left in an open log batch, other than writes that the log is deliberately holding
     /// back.
     pub(crate) fn is_log_closed(&self) -> bool {
-        let borrowed = self.borrowed.as_ref().map(|borrowed| &borrowed.removals);
-        let has_removals =
-            std::iter::once(&self.keyspace.removals).chain(borrowed).any(|removals| !removals.is_empty());
-        !self.log.is_on() || !(self.log.is_waiting() || has_removals)
+        !self.log.is_on() || !(self.log.is_waiting() || self.has_removals())
     }
 
     /// Sets whether a slot migration needs the log.

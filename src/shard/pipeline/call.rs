@@ -55,9 +55,21 @@ impl Call {
     #[inline]
     pub(crate) fn of_request(commands: &Commands, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = commands.get(request.command).handler else { return None };
-        let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = request.origin;
-        Some(Call {
-            id: request.command,
+        Some(Call { hash: request.hash, visiting, ..Call::of_origin(&request.origin, request.command, handler) })
+    }
+
+    /// Builds the `Call` for a sequenced command, which shares its origin with others.
+    #[inline(always)]
+    pub(crate) fn of_sequenced(commands: &Commands, origin: &Origin, id: CommandId) -> Call {
+        let Handler::Data(handler) = commands.get(id).handler else { unreachable!("only data commands are sequenced") };
+        Call { touches: origin.touches || commands.always_touches(id), ..Call::of_origin(origin, id, handler) }
+    }
+
+    #[inline(always)]
+    fn of_origin(origin: &Origin, id: CommandId, handler: DataHandler) -> Call {
+        let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = *origin;
+        Call {
+            id,
             handler,
             database: usize::from(database),
             proto,
@@ -65,10 +77,10 @@ impl Call {
             tracks,
             applied,
             routing,
-            hash: request.hash,
-            visiting,
+            hash: None,
+            visiting: false,
             blocks: false,
-        })
+        }
     }
 }
 

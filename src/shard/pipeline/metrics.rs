@@ -215,7 +215,7 @@ impl Metrics {
     }
 
     /// Counts a finished command, on its client's shard.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn record(&mut self, id: CommandId, response: &Response) {
         self.stats.record_call(id.index(), response.nanoseconds, response.result);
     }

@@ -8,6 +8,7 @@
 //! | run | `run.rs` | Runs a data command, described by a [`call::Call`], and the key-change hooks. |
 //! | reply | `reply.rs` | Drops muted replies, and writes the replies of refused commands. |
 //!
+//! Consecutive commands with one key each share their admission and routing, in `series.rs`.
 //! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
 //! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`. A command for several shards
 //! continues in `sequenced/` or `transactions/`. `borrowing.rs` lets the commands after it use the same check-out.
@@ -22,6 +23,7 @@ mod parse;
 mod reply;
 mod route;
 mod run;
+pub(super) mod series;
 
 use call::Route;
 use lookahead::{Lookahead, LookaheadHints};

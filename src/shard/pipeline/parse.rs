@@ -28,11 +28,21 @@ enum Stop {
 
 /// The limits on one turn, which is an uninterrupted run of one client's commands.
 #[derive(Clone, Copy)]
-struct Turn {
+pub(super) struct Turn {
     /// The value of [`Client::buffered_output_bytes`] beyond which the turn ends.
     enough_bytes: usize,
     /// The end of the client's time slice, in clock ticks. `u64::MAX` for a light client, which has no time limit.
     slice_end: u64,
+}
+
+impl Turn {
+    /// Returns whether the client may run another command.
+    #[inline(always)]
+    pub(super) fn continues(self, client: &Client, metrics: &Metrics) -> bool {
+        !client.paused_by.any()
+            && client.buffered_output_bytes() <= self.enough_bytes
+            && metrics.command_began() <= self.slice_end
+    }
 }
 
 impl Fairness {
@@ -253,13 +263,12 @@ impl Shard {
     ) -> (usize, usize) {
         let mut ahead = self.dispatch.lookahead.take().unwrap_or_default();
         ahead.read(&self.env, &self.dispatch, self.data.keyspace(), client, bytes, limits);
-        let mut length = 0;
         let mut count = 0;
-        while count < ahead.len()
-            && !client.paused_by.any()
-            && client.buffered_output_bytes() <= turn.enough_bytes
-            && self.metrics.command_began() <= turn.slice_end
-        {
+        while count < ahead.len() && turn.continues(client, &self.metrics) {
+            if let length @ 1.. = self.execute_series(io, client, (&ahead, bytes), count, turn) {
+                count += length;
+                continue;
+            }
             let (args, known) = ahead.get(count, bytes);
             let may_begin_run = known.slot.is_none()
                 && !known.is_last
@@ -272,9 +281,9 @@ impl Shard {
             if let Step::Wait = step {
                 break;
             }
-            length = ahead.end(count);
             count += 1;
         }
+        let length = count.checked_sub(1).map_or(0, |last| ahead.end(last));
         client.traffic.commands += count as u64;
         ahead.clear();
         self.dispatch.lookahead = Some(ahead);

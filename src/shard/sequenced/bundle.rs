@@ -1,31 +1,24 @@
-//! A bundle: the sequenced commands of one shard's tick, cut into one part per owner.
+//! A bundle: the sequenced commands of one shard's tick, cut into one [`Part`] per owner.
 //!
-//! The sender fills a bundle and then shares it. From then on only its place and each part's link and [`Output`] change.
-//! An output is used by the part's owner and later by the sender, so its mutex is never contended.
+//! The sender fills a bundle and then shares it. From then on only its place and each part's link and output change.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::draft::{Draft, DraftKey, mode_of};
-use super::inbox::Link;
 use super::order::Placement;
-use crate::base::memory;
-use crate::base::swarm::{rare_path, threshold};
+use super::part::{Fragment, Part, Role};
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
-use crate::journal::log::{LogBatch, LogBlock, LogMark};
-use crate::keyspace::{KeyCopy, KeyHash};
-use crate::observe::stats::CallResult;
-use crate::resp::{Args, Mark, Out, Overflow};
+use crate::keyspace::KeyHash;
+use crate::resp::{ArgStream, Args, ArgsAt};
 use crate::runtime::{ExecutorId, SocketId};
-use crate::session::batch::{Batch, Origin, Request};
-use crate::session::hold::Hold;
-use crate::shard::limits::{BATCH_BYTES, BUNDLE_KEYS, FRAGMENT_KEYS, REUSED_BUNDLE_BYTES};
-use crate::transaction::locks::Mode;
-use crate::transaction::summary::{LockSummary, Refusal};
+use crate::session::batch::Origin;
+use crate::shard::limits::{BATCH_BYTES, BUNDLE_KEYS, MAX_PENDING_REPLIES, REUSED_BUNDLE_BYTES};
+use crate::shard::pipeline::lookahead::MAX_LOOKAHEAD_COMMANDS;
+use crate::shard::pipeline::series::OneKey;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UnitKind {
@@ -40,16 +33,29 @@ pub(super) enum UnitKind {
 /// A multi-shard command, a MULTI block, or part of a pipeline.
 #[derive(Clone)]
 pub(super) struct Unit {
-    pub socket: SocketId,
-    /// The first reply's number in the client's reply queue.
-    pub sequence: u32,
+    /// The origin of all commands, with the number of the first reply.
+    pub origin: Origin,
     pub kind: UnitKind,
     /// The flags that decide whether the unit may run. They are empty for a unit from this node's primary.
     pub traits: CombinedFlags,
     pub commands: Range<usize>,
 }
 
-/// How one command was cut.
+impl Unit {
+    #[inline]
+    pub(super) fn socket(&self) -> SocketId {
+        self.origin.socket
+    }
+
+    /// Returns the number of the reply that a command of the unit belongs to.
+    #[inline]
+    pub(super) fn sequence_of(&self, command: usize) -> u32 {
+        let earlier_replies = if self.kind == UnitKind::Pipeline { command - self.commands.start } else { 0 };
+        self.origin.sequence.wrapping_add(earlier_replies as u32)
+    }
+}
+
+/// Which shards run a command.
 #[derive(Clone, Copy)]
 pub(super) enum Cut {
     Whole {
@@ -61,120 +67,27 @@ pub(super) enum Cut {
     },
 }
 
-/// The keys of one command that one owner handles in one step.
+/// A command, as its sender knows it.
 #[derive(Clone, Copy)]
-pub(super) struct Fragment {
-    pub unit: u32,
-    pub command: u32,
-    /// The end of the fragment's keys in its part. They start where those of the previous fragment end.
-    pub keys_end: u32,
-    pub mode: Mode,
-    pub kind: UnitKind,
+pub(super) struct Entry {
+    pub id: CommandId,
+    pub cut: Cut,
+    /// The position of the arguments in the owner's part, or in [`Bundle::split_args`].
+    args: ArgsAt,
 }
 
-#[derive(Clone, Copy, Default)]
-pub(super) struct FragmentResult {
-    pub nanoseconds: u64,
-    pub log_end: LogMark,
-    /// For a split command, the number of keys that counted.
-    pub count: u32,
-    /// For a split command, whether data changed.
-    pub changed: bool,
-    /// Whether the fragment is a read that has a copy of its key instead of a reply.
-    pub is_deferred: bool,
-    pub result: CallResult,
-    pub overflow: Overflow,
-    pub hold: Hold,
-}
-
-/// The results of one part.
+/// The totals of consecutive [`OneKey`] commands.
 #[derive(Default)]
-pub(super) struct Output {
-    pub replies: Out,
-    /// The end of each piece in `replies`: a whole command's reply, or one key's value.
-    pub ends: Vec<Mark>,
-    pub results: Vec<FragmentResult>,
-    /// The keys of the deferred reads, in order.
-    pub copies: VecDeque<KeyCopy>,
-    /// The owner's earlier writes that the log must show before the bundle.
-    pub prelude: LogBatch,
-    /// The fragments' writes. For a split command they are only the removals of expired keys.
-    pub log: LogBlock,
-    /// Whether the owner has recently served a light client.
-    pub has_light_clients: bool,
-    transit: Transit,
-}
-
-impl Output {
-    /// Counts the buffers as in transit.
-    #[inline]
-    pub(super) fn count(&mut self) {
-        self.replies.count();
-        self.transit.cover([capacity_of(&self.ends), capacity_of(&self.results)]);
-    }
-
-    /// Drops the content of the piece with index `first` and of all later ones.
-    #[cold]
-    pub(super) fn empty_pieces_from(&mut self, first: usize) {
-        rare_path!("a unit's reply does not fit");
-        let start = self.ends[..first].last().copied().unwrap_or_default();
-        self.replies.truncate(start);
-        self.ends[first..].fill(start);
-    }
-
-    /// Empties the output, and frees its buffers if they have grown large.
-    pub(super) fn clear(&mut self) {
-        if self.replies.buf.capacity().max(self.log.bytes()) > threshold!(REUSED_BUNDLE_BYTES) {
-            return *self = Output::default();
-        }
-        self.replies.clear();
-        self.ends.clear();
-        self.results.clear();
-        self.prelude = LogBatch::default();
-        self.log.clear();
-    }
-}
-
-/// One owner's share of a bundle.
-#[derive(Default)]
-#[repr(C, align(64))]
-pub(super) struct Part {
-    pub fragments: Vec<Fragment>,
-    pub hashes: Vec<KeyHash>,
-    /// For each key of a split command, its index among its command's arguments.
-    pub arguments: Vec<u32>,
-    /// It is next to the mutex, because the owner writes to both.
-    pub link: Link,
-    output: Mutex<Output>,
-}
-
-impl Part {
-    pub(super) fn output(&self) -> MutexGuard<'_, Output> {
-        self.output.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Iterates over the fragments, each with the range of its keys.
-    pub(super) fn fragments(&self) -> impl Iterator<Item = (&Fragment, Range<usize>)> {
-        let mut start = 0;
-        self.fragments.iter().map(move |fragment| {
-            let end = fragment.keys_end as usize;
-            (fragment, std::mem::replace(&mut start, end)..end)
-        })
-    }
-
-    /// Returns whether the part has a multi-shard write that its owner takes only with locks.
-    pub(super) fn is_write_refused(&self, summary: &LockSummary) -> bool {
-        let is_refused = |fragment: &Fragment| fragment.mode == Mode::Exclusive && fragment.kind != UnitKind::Pipeline;
-        summary.refuses(Refusal::MultiShardWrites) && self.fragments.iter().any(is_refused)
-    }
-
-    /// Returns whether no key conflicts with a mark in its owner's summary.
-    pub(super) fn is_free(&self, summary: &LockSummary) -> bool {
-        summary.is_all_free(Mode::Exclusive)
-            || self
-                .fragments()
-                .all(|(fragment, keys)| self.hashes[keys].iter().all(|hash| summary.is_free(hash.hash, fragment.mode)))
-    }
+pub(super) struct Series {
+    pub count: usize,
+    pub owners: [u16; MAX_LOOKAHEAD_COMMANDS],
+    pub bytes: usize,
+    pub weight: usize,
+    pub reads: usize,
+    /// The number of commands for other shards.
+    pub remote: u64,
+    pub traits: CombinedFlags,
+    pub last: Option<CommandId>,
 }
 
 #[derive(Default)]
@@ -182,44 +95,51 @@ impl Part {
 pub(crate) struct Bundle {
     /// The number of parts that have finished. It comes first, to share a cache line with the reference count.
     finished: AtomicUsize,
-    batch: Batch,
-    pub(super) units: Vec<Unit>,
-    /// For each request in `batch`, how it was cut.
-    pub(super) cuts: Vec<Cut>,
-    /// The owner of each key of a split command.
-    pub(super) owners: Vec<u16>,
+    pub(super) placement: Placement,
     /// The parts, indexed by shard.
     pub(super) parts: Vec<Part>,
     /// The shards whose parts are not empty.
     pub(super) participants: Vec<ExecutorId>,
-    pub(super) keys: usize,
-    /// The number of keys in the units that only read.
-    pub(super) read_keys: usize,
+    pub(super) units: Vec<Unit>,
+    /// The sender's transaction that holds the locks of all keys, if they were not free.
+    pub(super) transaction: Option<usize>,
     /// The combined [`Unit::traits`].
     pub(super) traits: CombinedFlags,
     /// Whether any command may write, including those from this node's primary.
     pub(super) writes: bool,
-    /// The sender's transaction that holds the locks of all keys, if they were not free.
-    pub(super) transaction: Option<usize>,
-    /// Whether these are one client's units after a diverted one. The parts are stale, so the bundle is never offered.
-    pub(super) is_remainder: bool,
-    pub(super) needs_slow_shard: bool,
 
     // Set when the bundle is offered
+    /// Whether the bundle is a log batch.
+    pub(super) is_logged: bool,
     pub(super) sender: ExecutorId,
     /// The time that all fragments see.
     pub(super) now_ms: u64,
-    /// Whether the bundle is a log batch.
-    pub(super) is_logged: bool,
-    pub(super) placement: Placement,
+
+    // The owners read the following only for split commands.
+    pub(super) entries: Vec<Entry>,
+    split_args: ArgStream,
+    /// The owner of each key of a split command.
+    pub(super) owners: Vec<u16>,
+    keys: usize,
+    /// The number of keys in the units that only read.
+    pub(super) read_keys: usize,
+    /// The size of all arguments.
+    bytes: usize,
+    /// Whether these are one client's units after a diverted one. The parts are stale, so the bundle is never offered.
+    pub(super) is_remainder: bool,
+    pub(super) needs_slow_shard: bool,
     transit: Transit,
 }
+
+// A unit's index has 16 bits. The first limit bounds a tick's bundle, and the second a client's diverted units.
+const _: () = assert!(BUNDLE_KEYS + MAX_PENDING_REPLIES < u16::MAX as usize);
 
 const LARGE_BLOCKS_PER_BUNDLE: usize = 4;
 
 impl Bundle {
+    #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.batch.bytes() >= threshold!(BATCH_BYTES)
+        self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.bytes >= threshold!(BATCH_BYTES)
     }
 
     /// Counts a block whose reply may be large. A bundle's replies share a buffer, which is freed only after the last.
@@ -227,8 +147,22 @@ impl Bundle {
         self.keys += BUNDLE_KEYS / LARGE_BLOCKS_PER_BUNDLE;
     }
 
-    pub(super) fn requests(&self, unit: &Unit) -> &[Request] {
-        &self.batch.requests[unit.commands.clone()]
+    /// Returns the arguments of the command with this index.
+    #[inline]
+    pub(super) fn args(&self, command: usize) -> Args<'_> {
+        let Entry { cut, args, .. } = self.entries[command];
+        match cut {
+            Cut::Whole { owner } => self.parts[usize::from(owner)].args.get(args),
+            Cut::Split { .. } => self.split_args.get(args),
+        }
+    }
+
+    pub(super) fn all_commands(&self) -> Range<usize> {
+        0..self.entries.len()
+    }
+
+    pub(super) fn commands(&self, range: Range<usize>) -> impl Iterator<Item = (CommandId, Args<'_>)> {
+        range.map(|command| (self.entries[command].id, self.args(command)))
     }
 
     /// Iterates over the units, with each command of a pipeline as a unit of its own.
@@ -239,15 +173,14 @@ impl Bundle {
                 if replies == 1 {
                     return unit.clone();
                 }
-                let request = &self.batch.requests[command];
-                let traits = CombinedFlags::of_flags(table.get(request.command).flags);
-                Unit { sequence: request.origin.sequence, traits, commands: command..command + 1, ..*unit }
+                Unit {
+                    origin: Origin { sequence: unit.sequence_of(command), ..unit.origin },
+                    kind: unit.kind,
+                    traits: CombinedFlags::of_flags(table.get(self.entries[command].id).flags),
+                    commands: command..command + 1,
+                }
             })
         })
-    }
-
-    pub(super) fn batch(&self) -> &Batch {
-        &self.batch
     }
 
     /// Appends a command or block that `draft` describes. `unit.commands` is ignored. Returns the size of its
@@ -257,69 +190,114 @@ impl Bundle {
         &mut self,
         unit: Unit,
         draft: &Draft,
-        commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
+        commands: impl Iterator<Item = (CommandId, Args<'a>)>,
     ) -> usize {
-        let first = self.cuts.len();
-        let mut bytes = 0;
-        let data_before = memory::thread_data_bytes();
-        for ((origin, id, args), (keys, is_split)) in commands.zip(draft.commands()) {
-            bytes += self.batch.push(origin, id, &args, None);
-            self.add_keys(keys, is_split, unit.kind);
+        let first = self.entries.len();
+        let bytes_before = self.bytes;
+        for ((id, args), (keys, is_split)) in commands.zip(draft.commands()) {
+            self.add_command(id, &args, keys, is_split, unit.kind == UnitKind::Pipeline);
         }
-        self.count_keys(draft.keys().len(), unit.traits, draft.traits().may_propagate());
-        self.units.push(Unit { commands: first..self.cuts.len(), ..unit });
-        self.transit.absorb_since(data_before);
-        bytes
+        self.keys += draft.keys().len();
+        let writes = draft.traits().may_propagate();
+        self.end_unit(unit.traits, writes, if writes { 0 } else { draft.keys().len() });
+        self.units.push(Unit { commands: first..self.entries.len(), ..unit });
+        self.count();
+        self.bytes - bytes_before
     }
 
-    /// Appends a client's command that has one key. Returns the size of its arguments.
+    /// Appends a unit of another bundle, which `draft` describes.
+    pub(super) fn copy_unit(&mut self, from: &Bundle, unit: &Unit, draft: &Draft) {
+        self.add(unit.clone(), draft, from.commands(unit.commands.clone()));
+    }
+
+    /// Appends a command of the unit that is about to be pushed.
     #[inline(always)]
-    pub(super) fn add_one_key(
-        &mut self,
-        (origin, id, args): (Origin, CommandId, &Args<'_>),
-        traits: CombinedFlags,
-        hash: KeyHash,
-        owner: usize,
-    ) -> usize {
-        let command = self.cuts.len();
-        let kind = UnitKind::Pipeline;
-        let data_before = memory::thread_data_bytes();
-        let Origin { socket, sequence, .. } = origin;
-        let is_continued = |last: &Unit| {
-            (last.socket, last.kind) == (socket, kind)
-                && last.sequence.wrapping_add(last.commands.len() as u32) == sequence
+    fn add_command(&mut self, id: CommandId, args: &Args<'_>, keys: &[DraftKey], is_split: bool, is_pipelined: bool) {
+        let unit = self.units.len() as u16;
+        let command = self.entries.len() as u32;
+        let (stream, cut) = match is_split {
+            true => (&mut self.split_args, Cut::Split { keys: keys.len() as u32 }),
+            false => (&mut self.part_for(keys[0].owner).args, Cut::Whole { owner: keys[0].owner }),
         };
-        match self.units.last_mut() {
-            Some(last) if is_continued(last) => {
-                last.commands.end = command + 1;
-                last.traits = last.traits.and(traits);
-            }
-            _ => self.units.push(Unit { socket, sequence, kind, traits, commands: command..command + 1 }),
+        let at = stream.end();
+        let bytes = stream.push(args);
+        self.bytes += bytes;
+        self.entries.push(Entry { id, cut, args: at });
+        for (index, &DraftKey { hash: KeyHash { slot, hash }, argument, owner, mode }) in keys.iter().enumerate() {
+            let role = match index {
+                _ if is_split => Role::SplitKey(argument),
+                0 => Role::Whole(at),
+                _ => Role::FurtherKey,
+            };
+            let part = if is_split { self.part_for(owner) } else { &mut self.parts[usize::from(owner)] };
+            part.push(Fragment { hash, slot, id, mode, is_pipelined, command, unit, role });
         }
-        let unit = self.units.len() as u32 - 1;
-        let part = self.part_for(owner);
-        part.hashes.push(hash);
-        let keys_end = part.hashes.len() as u32;
-        part.fragments.push(Fragment { unit, command: command as u32, keys_end, mode: mode_of(traits), kind });
-        self.cuts.push(Cut::Whole { owner: owner as u16 });
-        self.count_keys(1, traits, traits.may_propagate());
-        let bytes = self.batch.push(origin, id, args, None);
-        self.transit.absorb_since(data_before);
-        bytes
+        if is_split {
+            self.owners.extend(keys.iter().map(|key| key.owner));
+        }
+    }
+
+    /// Appends the first commands, which `series` describes. They continue the last unit if they can.
+    #[inline(never)]
+    pub(super) fn add_series<'a>(
+        &mut self,
+        origin: Origin,
+        series: &Series,
+        commands: impl Iterator<Item = OneKey<'a>>,
+    ) {
+        let first = self.entries.len();
+        let end = first + series.count;
+        let is_continued = |last: &&mut Unit| {
+            last.kind == UnitKind::Pipeline && Origin { sequence: last.sequence_of(first), ..last.origin } == origin
+        };
+        if let Some(last) = self.units.last_mut().filter(is_continued) {
+            last.commands.end = end;
+            last.traits = last.traits.and(series.traits);
+        } else {
+            self.units.push(Unit { origin, kind: UnitKind::Pipeline, traits: series.traits, commands: first..end });
+        }
+        let unit = self.units.len() as u16 - 1;
+        for (OneKey { id, flags, args, hash, .. }, &owner) in commands.zip(&series.owners[..series.count]) {
+            let command = self.entries.len() as u32;
+            let part = self.part_for(owner);
+            let at = part.args.end();
+            let KeyHash { slot, hash } = hash;
+            let mode = mode_of(CombinedFlags::of_flags(flags));
+            part.push(Fragment { hash, slot, id, mode, is_pipelined: true, command, unit, role: Role::Whole(at) });
+            part.args.push(&args);
+            self.entries.push(Entry { id, cut: Cut::Whole { owner }, args: at });
+        }
+        self.keys += series.count;
+        self.bytes += series.bytes;
+        self.end_unit(series.traits, series.traits.may_propagate(), series.reads);
+        self.count();
     }
 
     #[inline(always)]
-    fn count_keys(&mut self, keys: usize, traits: CombinedFlags, writes: bool) {
-        self.keys += keys;
-        self.read_keys += if writes { 0 } else { keys };
+    fn end_unit(&mut self, traits: CombinedFlags, writes: bool, read_keys: usize) {
+        self.read_keys += read_keys;
         self.traits = self.traits.and(traits);
         self.writes |= writes;
     }
 
+    /// Counts the lists as in transit.
+    #[inline]
+    fn count(&mut self) {
+        let Bundle { parts, participants, units, entries, owners, transit, .. } = self;
+        transit.cover([
+            capacity_of(parts),
+            capacity_of(participants),
+            capacity_of(units),
+            capacity_of(entries),
+            capacity_of(owners),
+        ]);
+    }
+
     /// Returns an owner's part, to which the caller must add a fragment if it has none.
     #[inline(always)]
-    fn part_for(&mut self, owner: usize) -> &mut Part {
-        if self.parts.get(owner).is_none_or(|part| part.fragments.is_empty()) {
+    fn part_for(&mut self, owner: u16) -> &mut Part {
+        let owner = usize::from(owner);
+        if self.parts.get(owner).is_none_or(|part| part.fragments().is_empty()) {
             self.add_participant(owner);
         }
         &mut self.parts[owner]
@@ -327,43 +305,10 @@ impl Bundle {
 
     #[inline(never)]
     fn add_participant(&mut self, owner: usize) {
-        self.parts.resize_with(self.parts.len().max(owner + 1), Part::default);
+        if self.parts.len() <= owner {
+            self.parts.resize_with(owner + 1, Part::default);
+        }
         self.participants.push(owner);
-    }
-
-    /// Appends a unit of another bundle, which `draft` describes.
-    pub(super) fn copy_unit(&mut self, from: &Bundle, unit: &Unit, draft: &Draft) {
-        let commands =
-            from.requests(unit).iter().map(|request| (request.origin, request.command, from.batch.args(request)));
-        self.add(unit.clone(), draft, commands);
-    }
-
-    /// Adds the keys of the next command to their owners' parts.
-    #[inline(always)]
-    fn add_keys(&mut self, keys: &[DraftKey], is_split: bool, kind: UnitKind) {
-        let unit = self.units.len() as u32;
-        let command = self.cuts.len() as u32;
-        for key in keys {
-            let part = self.part_for(key.owner.into());
-            let begins_step = is_split && part.hashes.len().is_multiple_of(threshold!(FRAGMENT_KEYS));
-            part.hashes.push(key.hash);
-            if is_split {
-                part.arguments.push(key.argument);
-            }
-            match part.fragments.last_mut() {
-                Some(last) if last.command == command && !begins_step => last.keys_end += 1,
-                _ => {
-                    let keys_end = part.hashes.len() as u32;
-                    part.fragments.push(Fragment { unit, command, keys_end, mode: key.mode, kind });
-                }
-            }
-        }
-        if is_split {
-            self.owners.extend(keys.iter().map(|key| key.owner));
-            self.cuts.push(Cut::Split { keys: keys.len() as u32 });
-        } else {
-            self.cuts.push(Cut::Whole { owner: keys[0].owner });
-        }
     }
 
     /// Records that a part has finished. Returns whether it was the last one.
@@ -371,28 +316,27 @@ impl Bundle {
         self.finished.fetch_add(1, Ordering::AcqRel) + 1 == self.participants.len()
     }
 
-    /// Whether the reply buffers of all parts together are small enough to keep while they are unused.
+    /// Whether the buffers of all parts together are small enough to keep while they are unused.
     pub(super) fn is_small(&self) -> bool {
-        self.parts.iter().map(|part| part.output().replies.buf.capacity()).sum::<usize>() <= REUSED_BUNDLE_BYTES
+        let bytes_of = |part: &Part| part.args.capacity() + part.output().replies.buf.capacity();
+        self.parts.iter().map(bytes_of).sum::<usize>() <= REUSED_BUNDLE_BYTES
     }
 
     /// Empties the bundle for reuse. Returns `None` if it has grown too large to keep.
     pub(super) fn recycle(mut self) -> Option<Bundle> {
-        if self.batch.bytes() > threshold!(REUSED_BUNDLE_BYTES) {
+        if self.split_args.copied_bytes().max(size_of_val(&self.entries[..])) > threshold!(REUSED_BUNDLE_BYTES) {
             return None;
         }
         for owner in self.participants.drain(..) {
-            let part = &mut self.parts[owner];
-            part.fragments.clear();
-            part.hashes.clear();
-            part.arguments.clear();
+            self.parts[owner].clear();
         }
-        self.batch.clear();
         self.units.clear();
-        self.cuts.clear();
+        self.entries.clear();
+        self.split_args.clear();
         self.owners.clear();
         self.keys = 0;
         self.read_keys = 0;
+        self.bytes = 0;
         self.traits = CombinedFlags::default();
         self.writes = false;
         self.needs_slow_shard = false;

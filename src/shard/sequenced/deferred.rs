@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::bundle::{FragmentResult, Output};
+use super::part::{Output, Piece};
 use super::replies::Responder;
 use super::{Bundle, Sequenced};
 use crate::base::clock::Now;
@@ -21,7 +21,7 @@ use crate::keyspace::{CopyReader, KeyCopy};
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Overflow, Writer};
 use crate::runtime::SocketId;
-use crate::session::batch::Response;
+use crate::session::batch::{Origin, Response};
 use crate::session::client::{Client, PauseReason};
 use crate::session::credit::ReplyCredit;
 use crate::session::hold::Hold;
@@ -31,26 +31,34 @@ use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEF
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Shard};
 
-/// The reply bytes and the time that one part has used, in all and before its current client.
-#[derive(Default)]
+/// The reply bytes and the time that one part may use before reads are deferred.
 pub(super) struct Budget {
+    max_bytes: usize,
     client: Option<SocketId>,
     nanoseconds: u64,
-    nanoseconds_before: u64,
-    bytes_before: usize,
+    /// The part's reply bytes and time beyond which the current client's reads are deferred.
+    bytes_limit: usize,
+    nanoseconds_limit: u64,
 }
 
 impl Budget {
-    /// Returns whether the part, which has `bytes` of replies, has passed a limit to which `client` has contributed.
+    pub(super) fn new(max_bytes: usize) -> Budget {
+        Budget { max_bytes, client: None, nanoseconds: 0, bytes_limit: 0, nanoseconds_limit: 0 }
+    }
+
+    /// Begins commands of `client`, in a part that has `bytes` of replies. A client spends the budget only if it has
+    /// contributed to the part's excess.
     #[inline]
-    pub(super) fn is_spent_by(&mut self, client: SocketId, bytes: usize, max_bytes: usize) -> bool {
-        if self.client != Some(client) {
-            self.client = Some(client);
-            self.nanoseconds_before = self.nanoseconds;
-            self.bytes_before = bytes;
+    pub(super) fn begin_unit(&mut self, client: SocketId, bytes: usize) {
+        if self.client.replace(client) != Some(client) {
+            self.bytes_limit = self.max_bytes.max(bytes + threshold!(UNDEFERRED_REPLY_BYTES));
+            self.nanoseconds_limit = LONG_SLICE_NS.max(self.nanoseconds + SLICE_NS);
         }
-        bytes > max_bytes && bytes - self.bytes_before > threshold!(UNDEFERRED_REPLY_BYTES)
-            || self.nanoseconds > LONG_SLICE_NS && self.nanoseconds - self.nanoseconds_before > SLICE_NS
+    }
+
+    #[inline]
+    pub(super) fn is_spent(&self, bytes: usize) -> bool {
+        bytes > self.bytes_limit || self.nanoseconds > self.nanoseconds_limit
     }
 
     #[inline]
@@ -60,9 +68,9 @@ impl Budget {
 }
 
 pub(super) struct DeferredRead {
-    /// The index of the read's request in its bundle.
+    /// The read's index in its bundle.
     pub command: usize,
-    pub sequence: u32,
+    pub origin: Origin,
     pub copy: KeyCopy,
     pub hold: Hold,
 }
@@ -82,7 +90,8 @@ pub(super) struct DeferredReads {
 }
 
 impl DeferredReads {
-    pub(super) fn push(&mut self, socket: SocketId, bundle: &Arc<Bundle>, read: DeferredRead) {
+    pub(super) fn push(&mut self, bundle: &Arc<Bundle>, read: DeferredRead) {
+        let socket = read.origin.socket;
         match self.queues.back_mut() {
             Some(queue) if queue.socket == socket && Arc::ptr_eq(&queue.bundle, bundle) => queue.reads.push_back(read),
             _ => self.queues.push_back(Queue { socket, bundle: bundle.clone(), reads: [read].into() }),
@@ -120,14 +129,14 @@ impl Responder<'_> {
         while bytes <= self.client_memory.turn_bytes()
             && self.metrics.command_began() <= slice_end
             && self.client_memory.is_due(self.env, client, queue)
-            && let Some(next) = queue.reads.front().map(|read| &queue.bundle.batch().requests[read.command])
-            && self.client_memory.admits_deferred_read(self.env, client, next.command)
+            && let Some(id) = queue.reads.front().map(|read| queue.bundle.entries[read.command].id)
+            && self.client_memory.admits_deferred_read(self.env, client, id)
             && let Some(read) = queue.reads.pop_front()
         {
-            let request = &queue.bundle.batch().requests[read.command];
+            let command = read.command;
             let response = self.run_deferred_read(client, &queue.bundle, read);
-            self.metrics.record(request.command, &response);
-            self.charge_client(client, &queue.bundle, request, &response);
+            self.metrics.record(id, &response);
+            self.charge_client(client, &queue.bundle, command, &response);
             client.output.replies.window.note_time(response.nanoseconds, LONG_SLICE_NS);
             self.clients.on_remote_reply(&self.env.commands, client);
             bytes += response.reply_bytes as usize;
@@ -137,20 +146,17 @@ impl Responder<'_> {
 
     fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
         rare_path!("a read is deferred");
-        let request = &bundle.batch().requests[read.command];
-        let Some(call) = Call::of_request(&self.env.commands, request, false) else {
-            unreachable!("only data commands are sequenced");
-        };
+        let call = Call::of_sequenced(&self.env.commands, &read.origin, bundle.entries[read.command].id);
         let reader = self.sequenced.deferred.reader.get_or_insert_with(|| self.data.keyspace_mut().new_copy_reader());
         let mut response = Response { hold: read.hold, ..Response::default() };
         self.clients.ensure_output_buffer(client);
         self.env.set_busy_since(self.metrics.command_began());
-        let is_wanted = client.output.replies.answer_with(read.sequence, &mut client.output.ready, |out| {
+        let is_wanted = client.output.replies.answer_with(read.origin.sequence, &mut client.output.ready, |out| {
             let start = out.end();
             let bytes_before = out.len();
             let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
             let outcome = out.write_reply(call.proto, max_bytes, |out| {
-                let args = bundle.batch().args(request);
+                let args = bundle.args(read.command);
                 let now = Now { unix_ms: bundle.now_ms, ..self.env.now };
                 reader.read(read.copy, now, |keys| self.data.read_from(keys, &call, &args, out))
             });
@@ -176,7 +182,7 @@ impl Responder<'_> {
 impl Shard {
     /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
     #[cold]
-    pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
+    pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<Piece> {
         // An import source sees expired keys.
         let hash = call.hash.filter(|_| self.dispatch.cost(call.id).reads_one_value() && !self.gates.import_mode)?;
         if !self.data.keyspace().is_large_collection(call.database, hash, args.get(1)) {
@@ -192,10 +198,12 @@ impl Shard {
             },
             ..*call
         };
-        let result = self.run_whole(&access, args, output);
-        let is_deferred = result.result == CallResult::Ok;
-        output.copies.extend(is_deferred.then(|| self.data.keyspace_mut().copy_key(call.database, hash, args.get(1))));
-        Some(FragmentResult { is_deferred, ..result })
+        let piece = Piece::of(self.run_handler(&access, args, &mut output.replies), &output.replies);
+        let is_deferred = piece.result == CallResult::Ok;
+        if is_deferred {
+            output.extras().copies.push_back(self.data.keyspace_mut().copy_key(call.database, hash, args.get(1)));
+        }
+        Some(Piece { is_deferred, ..piece })
     }
 }
 
@@ -208,7 +216,7 @@ impl ClientMemory {
             && env.now.steady_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
         !is_behind
             && client.credit.reply != ReplyCredit::Awaited
-            && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
+            && queue.reads.front().is_some_and(|read| output.replies.is_next(read.origin.sequence))
     }
 }
 

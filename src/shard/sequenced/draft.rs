@@ -10,7 +10,6 @@ use crate::commands::traits::CombinedFlags;
 use crate::commands::{Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
 use crate::resp::Args;
-use crate::session::batch::{Batch, Request};
 use crate::shard::Env;
 use crate::shard::pipeline::Dispatch;
 use crate::transaction::locks::Mode;
@@ -64,10 +63,14 @@ impl Draft {
         self.add(router, id, args)
     }
 
-    /// Drafts some requests of a batch as one block. Returns whether they can be sequenced.
-    pub(super) fn of_requests(&mut self, router: Router<'_>, batch: &Batch, requests: &[Request]) -> bool {
+    /// Drafts commands as one block. Returns whether they can be sequenced.
+    pub(super) fn of_commands<'a>(
+        &mut self,
+        router: Router<'_>,
+        mut commands: impl Iterator<Item = (CommandId, Args<'a>)>,
+    ) -> bool {
         self.clear();
-        !requests.is_empty() && requests.iter().all(|request| self.add(router, request.command, &batch.args(request)))
+        commands.all(|(id, args)| self.add(router, id, &args)) && !self.commands.is_empty()
     }
 
     fn clear(&mut self) {

@@ -1,18 +1,17 @@
 //! Decides which commands and MULTI blocks are sequenced, and adds them to the tick's bundle.
 
-use super::bundle::{Unit, UnitKind};
+use super::bundle::{Series, Unit, UnitKind};
 use super::draft::{Router, mode_of};
 use super::{Bundle, Sequenced};
 use crate::base::swarm::threshold;
 use crate::base::transit;
-use crate::commands::Cost;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
+use crate::commands::{Cost, Flags};
 use crate::config::ValueCompression;
 use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::runtime::SocketId;
-use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::session::multi::Needs;
 use crate::session::table::ClientTable;
@@ -21,18 +20,66 @@ use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::data::eviction::{Demand, Evictor};
 use crate::shard::limits::{
-    BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT, STRING_COPY_WEIGHT,
+    BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, MAX_IN_FLIGHT_BYTES, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT,
+    STRING_COPY_WEIGHT,
 };
 use crate::shard::mesh::backpressure;
 use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::call::{Call, Route, is_short_stream_read};
+use crate::shard::pipeline::lookahead::MAX_LOOKAHEAD_COMMANDS;
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::pipeline::series::OneKey;
 use crate::shard::transactions::Transactions;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
+use crate::transaction::locks::Mode;
 use crate::transaction::summary::Refusal;
+
+/// Weighs commands on one shard, for [`SEQUENCED_KEYS_PER_CLIENT`].
+struct Scale<'a> {
+    env: &'a Env,
+    dispatch: &'a Dispatch,
+    data: &'a mut Data,
+    is_saving: bool,
+    may_decompress: bool,
+    has_memory_limit: bool,
+}
+
+impl<'a> Scale<'a> {
+    #[inline(always)]
+    fn new(env: &'a Env, gates: &Gates, dispatch: &'a Dispatch, data: &'a mut Data) -> Scale<'a> {
+        Scale {
+            env,
+            dispatch,
+            is_saving: data.snapshots().is_running(),
+            may_decompress: env.config.value_compression == ValueCompression::Lz4,
+            has_memory_limit: gates.memory_limit,
+            data,
+        }
+    }
+
+    /// Returns the weight that a command has beyond its arguments, or `None` if it may store so much that it must be able
+    /// to wait for eviction.
+    #[inline(always)]
+    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
+        let growth = &self.env.commands.get(id).growth;
+        let copies_old_value = writes && self.is_saving;
+        let weight = match self.dispatch.cost(id) {
+            _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead if !(copies_old_value || self.may_decompress) => 0,
+            Cost::UnboundedRead => SEQUENCED_COMMAND_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead | Cost::Unbounded => COSTLY_COMMAND_WEIGHT,
+        };
+        if !(self.has_memory_limit && growth.is_open_ended()) {
+            return Some(weight);
+        }
+        let bytes_per_key = self.data.growth_allowance(self.env) / SEQUENCED_KEYS_PER_CLIENT;
+        let keys = self.data.expected_growth(self.env, *growth, &{ *args }) / bytes_per_key;
+        (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
+    }
+}
 
 /// Admits commands to a bundle, and charges them to their clients. Its methods run per command and are always inlined,
 /// so that the view is never built in memory.
@@ -58,28 +105,7 @@ impl Gatherer<'_> {
             && !draft.needs_slow_shard(self.env)
             && !draft.is_write_refused(summaries, Refusal::AllWrites);
         let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
-        Some(items + self.extra_weight(id, args, writes)?)
-    }
-
-    /// Returns the weight that a command on one shard has beyond its arguments, or `None` if it may store so much that it
-    /// must be able to wait for eviction.
-    #[inline(always)]
-    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
-        let growth = self.env.commands.get(id).growth;
-        let copies_old_value = writes && self.data.snapshots().is_running();
-        let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
-        let weight = match self.dispatch.cost(id) {
-            _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
-            Cost::Bounded | Cost::BoundedRead if !(copies_old_value || may_decompress) => 0,
-            Cost::UnboundedRead => SEQUENCED_COMMAND_WEIGHT,
-            Cost::Bounded | Cost::BoundedRead | Cost::Unbounded => COSTLY_COMMAND_WEIGHT,
-        };
-        if !(self.gates.memory_limit && growth.is_open_ended()) {
-            return Some(weight);
-        }
-        let bytes_per_key = self.data.growth_allowance(self.env) / SEQUENCED_KEYS_PER_CLIENT;
-        let keys = self.data.expected_growth(self.env, growth, args) / bytes_per_key;
-        (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
+        Some(items + Scale::new(self.env, self.gates, self.dispatch, self.data).extra_weight(id, args, writes)?)
     }
 
     /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
@@ -110,8 +136,8 @@ impl Gatherer<'_> {
     fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
         let draft = &self.sequenced.draft;
         let counts = [draft.commands().len(), draft.keys().len()];
-        let traits = draft.traits();
-        self.after_gathering(io, client, counts, traits);
+        let read_keys = if draft.traits().may_propagate() { 0 } else { draft.keys().len() };
+        self.after_gathering(io, client, counts, read_keys);
     }
 
     #[inline(always)]
@@ -120,14 +146,12 @@ impl Gatherer<'_> {
         io: &mut ShardIo,
         client: &mut Client,
         [commands, keys]: [usize; 2],
-        traits: CombinedFlags,
+        read_keys: usize,
     ) {
         let counters = &mut self.metrics.stats.counters;
         counters.sequenced_commands += commands as u64;
         counters.sequenced_keys += keys as u64;
-        if !traits.may_propagate() {
-            self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(keys));
-        }
+        self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(read_keys));
         // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
         // limit the work that a client can order in advance.
         if client.output.replies.sequenced_weight() >= threshold!(SEQUENCED_KEYS_PER_CLIENT) {
@@ -159,41 +183,70 @@ impl Shard {
         match (self.dispatch.route(call.id), call.hash) {
             _ if !self.sequenced.has_room() => false,
             (Route::Blocking, _) if !is_short_stream_read(self.env.commands.get(call.id), args) => false,
-            (Route::One(_), Some(hash)) if !call.applied => self.sequence_one_key(io, client, call, args, hash),
+            (Route::One(_), Some(hash)) if !call.applied => {
+                let flags = self.env.commands.get(call.id).flags;
+                let is_here = self.data.keyspace().slots().contains(hash.slot);
+                let command = OneKey { id: call.id, handler: call.handler, flags, args: *args, hash, is_here };
+                self.sequence_series(io, client, std::iter::once(command)) > 0
+            }
             _ => self.sequence_by_draft(io, client, call, args),
         }
     }
 
-    /// Sequences the usual command of a pipeline, which needs no draft.
-    #[inline(never)]
-    fn sequence_one_key(
+    /// Sequences admitted commands of a pipeline that have one key each, and need no draft. Stops at one that cannot be
+    /// sequenced, or when the client has reached a limit. Returns their number.
+    #[inline]
+    pub(in crate::shard) fn sequence_series<'a>(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
-        call: &Call,
-        args: &Args<'_>,
-        hash: KeyHash,
-    ) -> bool {
-        let traits = CombinedFlags::of_flags(self.env.commands.get(call.id).flags);
-        let owner = self.env.slots.shard_of(hash.slot);
-        let writes = traits.may_propagate();
-        let summary = &self.sequenced.summaries[owner];
-        if !summary.is_free(hash.hash, mode_of(traits))
-            || writes && summary.refuses(Refusal::AllWrites)
-            || self.env.is_slow(owner)
-        {
-            return false;
+        commands: impl Iterator<Item = OneKey<'a>> + Clone,
+    ) -> usize {
+        let series = self.measure_series(client, commands.clone());
+        if series.count == 0 || !self.sequenced.has_room() {
+            return 0;
         }
-        let Some(extra_weight) = self.gatherer().extra_weight(call.id, args, writes) else { return false };
-        self.metrics.stats.counters.remote_commands_sent += u64::from(owner != self.env.id);
-        let origin = Origin { touches: call.touches, ..client.origin() };
-        let weight = args.len() - 1 + extra_weight;
-        client.output.replies.wait_in_sequence(self.env.id, client.output.muted, weight);
         let open = self.sequenced.open_bundle(client.socket, false);
-        let bytes = self.sequenced.ready[open].add_one_key((origin, call.id, args), traits, hash, owner);
-        client.output.replies.add_request_bytes(bytes);
-        self.gatherer().after_gathering(io, client, [1, 1], traits);
-        true
+        self.sequenced.ready[open].add_series(client.origin(), &series, commands);
+        client.traffic.last_command = series.last;
+        client.wrote |= series.traits.flags().has(Flags::WRITE);
+        client.output.replies.wait_in_sequence(self.env.id, client.output.muted, series.count, series.weight);
+        client.output.replies.add_request_bytes(series.bytes);
+        self.metrics.stats.counters.remote_commands_sent += series.remote;
+        self.gatherer().after_gathering(io, client, [series.count; 2], series.reads);
+        series.count
+    }
+
+    /// Finds how many of the commands may be sequenced now. The last one may exceed a limit of the client.
+    #[inline(never)]
+    fn measure_series<'a>(&mut self, client: &Client, commands: impl Iterator<Item = OneKey<'a>>) -> Series {
+        let Shard { env, gates, dispatch, data, sequenced, .. } = self;
+        let mut scale = Scale::new(env, gates, dispatch, data);
+        let replies = &client.output.replies;
+        let max_count = replies.window.room_after(replies.len()).clamp(1, MAX_LOOKAHEAD_COMMANDS);
+        let max_bytes = threshold!(MAX_IN_FLIGHT_BYTES).saturating_sub(replies.awaited_bytes());
+        let max_weight = threshold!(SEQUENCED_KEYS_PER_CLIENT).saturating_sub(replies.sequenced_weight());
+        let mut series = Series::default();
+        for (OneKey { id, flags, args, hash, is_here, .. }, place) in commands.zip(&mut series.owners[..max_count]) {
+            let traits = CombinedFlags::of_flags(flags);
+            let owner = env.slots.shard_of(hash.slot);
+            if !sequenced.admits_key(env, owner, hash, mode_of(traits)) {
+                break;
+            }
+            let Some(extra_weight) = scale.extra_weight(id, &args, traits.may_propagate()) else { break };
+            *place = owner as u16;
+            series.count += 1;
+            series.bytes += args.request_bytes();
+            series.weight += args.len() - 1 + extra_weight;
+            series.reads += usize::from(!traits.may_propagate());
+            series.remote += u64::from(!is_here);
+            series.traits = series.traits.and(traits);
+            series.last = Some(id);
+            if series.bytes >= max_bytes || series.weight >= max_weight {
+                break;
+            }
+        }
+        series
     }
 
     #[inline(never)]
@@ -214,8 +267,7 @@ impl Shard {
             self.metrics.stats.counters.coordinated_commands += 1;
             self.metrics.stats.counters.extra_split_keys += self.sequenced.draft.keys().len() as u64 - 1;
         }
-        let origin = Origin { touches: call.touches, ..client.origin() };
-        self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((origin, call.id, *args)));
+        self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((call.id, *args)));
         self.gatherer().after_gathering_draft(io, client);
         true
     }
@@ -233,15 +285,13 @@ impl Shard {
             && client.block.watched.is_empty()
             && multi.needs == Needs::Keys
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
-            && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
+            && self.sequenced.draft.of_commands(router, multi.batch.commands())
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));
         let weight = if qualifies { self.gatherer().admit_multi_shard(client, multi.bytes()) } else { None };
         let Some(weight) = weight else { return false };
         self.metrics.stats.counters.coordinated_commands += 1;
         if let Some(multi) = client.block.queued.take() {
-            let batch = &multi.batch;
-            let commands = batch.requests.iter().map(|request| (request.origin, request.command, batch.args(request)));
-            self.sequenced.gather(&self.env, client, UnitKind::Block, weight, commands);
+            self.sequenced.gather(&self.env, client, UnitKind::Block, weight, multi.batch.commands());
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
@@ -271,6 +321,15 @@ impl Sequenced {
         self.in_flight + self.ready.len() < threshold!(BUNDLES_IN_FLIGHT)
     }
 
+    /// Returns whether a pipelined command on this key may be sequenced now.
+    #[inline(always)]
+    fn admits_key(&self, env: &Env, owner: usize, hash: KeyHash, mode: Mode) -> bool {
+        let summary = &self.summaries[owner];
+        summary.is_free(hash.hash, mode)
+            && !(mode == Mode::Exclusive && summary.refuses(Refusal::AllWrites))
+            && !(env.had_slow_shards() && env.is_slow(owner))
+    }
+
     /// Returns the index of a ready bundle that has room for a client's next unit.
     #[inline]
     fn open_bundle(&mut self, client: SocketId, needs_slow_shard: bool) -> usize {
@@ -278,7 +337,7 @@ impl Sequenced {
         match &self.ready[..] {
             [.., last] if fits(last) => {}
             [.., other, last]
-                if fits(other) && !last.is_full() && last.units.iter().rev().all(|unit| unit.socket != client) =>
+                if fits(other) && !last.is_full() && last.units.iter().rev().all(|unit| unit.socket() != client) =>
             {
                 return self.ready.len() - 2;
             }
@@ -304,15 +363,15 @@ impl Sequenced {
         client: &mut Client,
         kind: UnitKind,
         weight: usize,
-        commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
+        commands: impl Iterator<Item = (CommandId, Args<'a>)>,
     ) {
         let open = self.open_bundle(client.socket, self.draft.needs_slow_shard(env));
         let draft = &self.draft;
         let bundle = &mut self.ready[open];
-        let replies = &mut client.output.replies;
-        let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
-        let unit = Unit { socket: client.socket, sequence, kind, traits, commands: 0..0 };
+        let unit = Unit { origin: client.origin(), kind, traits, commands: 0..0 };
+        let replies = &mut client.output.replies;
+        replies.wait_in_sequence(env.id, client.output.muted, 1, weight);
         replies.add_request_bytes(bundle.add(unit, draft, commands));
         if kind == UnitKind::Block && draft.has_costly_command() && client.credit.grant.is_some() {
             bundle.count_large_block();

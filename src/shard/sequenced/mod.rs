@@ -8,10 +8,10 @@
 //!
 //! | step | file | job |
 //! |---|---|---|
-//! | gather | `gathering.rs`, `draft.rs` | Cuts the tick's qualifying commands into fragments, in one [`Bundle`]. |
+//! | gather | `gathering.rs`, `draft.rs` | Cuts the tick's qualifying commands into one [`Bundle`], with a part for each owner (`part.rs`). |
 //! | place | `placing.rs` | Offers the bundle to the owners, and gives it a place in the node's order (`order.rs`). |
-//! | run | `running.rs` | Each owner runs its fragments. The last one to finish returns the bundle. |
-//! | reply | `replies.rs`, `deferred.rs` | Joins the fragments' results into replies and one log batch. |
+//! | run | `running.rs`, `fragments.rs` | Each owner runs its part. The last one to finish returns the bundle. |
+//! | reply | `joining.rs`, `replies.rs`, `deferred.rs` | Joins the parts' outputs into replies and one log batch. |
 //!
 //! [`Sequenced`] owns the state. The client's shard works on it through the views `Gatherer`, [`placing::Placer`] and
 //! [`replies::Responder`].
@@ -35,11 +35,14 @@ mod bundle;
 mod deferred;
 mod draft;
 mod forecast;
+mod fragments;
 mod gathering;
 #[expect(unsafe_code)]
 mod inbox;
+mod joining;
 pub(super) mod omission;
 mod order;
+mod part;
 mod placing;
 mod replies;
 mod running;
@@ -84,7 +87,7 @@ pub(super) struct Sequenced {
     has_pushed: bool,
     spare: Vec<Bundle>,
     trims: u8,
-    joiner: replies::Joiner,
+    joiner: joining::Joiner,
     deferred: deferred::DeferredReads,
     /// Simulates a key that another thread locks just as a bundle is offered.
     #[cfg(test)]

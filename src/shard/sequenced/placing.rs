@@ -7,6 +7,7 @@
 //! A write of a key that a client may cache is diverted, and all later units of its client share its locks. Otherwise
 //! one owner could show a pipeline's later write before another has sent the invalidation for an earlier one.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::bundle::{Unit, UnitKind};
@@ -19,7 +20,6 @@ use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::journal::log::LogBatch;
 use crate::runtime::{CONTROL, SocketId};
-use crate::session::batch::Request;
 use crate::session::client::PauseReason;
 use crate::session::table::ClientTable;
 use crate::shard::clients::pauses::Pauses;
@@ -74,7 +74,7 @@ impl Placer<'_> {
         }
         let is_allowed =
             !is_paused_for(self.gates, bundle.traits) && check_traits(self.env, self.gates, bundle.traits).is_ok();
-        let needs_locks = invalidates_without_locks(self.env, self.tracking, &bundle, &bundle.batch().requests);
+        let needs_locks = invalidates_without_locks(self.env, self.tracking, &bundle, bundle.all_commands());
         if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
@@ -105,7 +105,7 @@ impl Placer<'_> {
         }
         rest.units.drain(..free.units.len());
         self.place(io, free, diverted);
-        match rest.units.first().map(|unit| unit.socket) {
+        match rest.units.first().map(Unit::socket) {
             Some(client) if diverted.iter().all(|(socket, _)| *socket != client) => diverted.push((client, rest)),
             Some(_) => drop(self.sift(io, &rest, diverted, true)),
             None => self.sequenced.recycle(rest),
@@ -121,12 +121,12 @@ impl Placer<'_> {
             self.draft_unit(bundle, unit);
             let needs_locks = || {
                 bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
-                    || invalidates_without_locks(self.env, self.tracking, bundle, bundle.requests(unit))
+                    || invalidates_without_locks(self.env, self.tracking, bundle, unit.commands.clone())
             };
-            let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
+            let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket());
             if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
-                    diverted.push((unit.socket, self.sequenced.new_bundle()));
+                    diverted.push((unit.socket(), self.sequenced.new_bundle()));
                     diverted.len() - 1
                 });
                 diverted[at].1.copy_unit(bundle, unit, &self.sequenced.draft);
@@ -145,7 +145,7 @@ impl Placer<'_> {
 
     fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
         let router = Router { env: self.env, dispatch: self.dispatch, hasher: self.data.keyspace().hasher() };
-        let qualifies = self.sequenced.draft.of_requests(router, bundle.batch(), bundle.requests(unit));
+        let qualifies = self.sequenced.draft.of_commands(router, bundle.commands(unit.commands.clone()));
         assert!(qualifies, "slots do not move while a shard has bundles");
     }
 
@@ -158,8 +158,8 @@ impl Placer<'_> {
             connection.client.paused_by.add(PauseReason::BARRIER);
         }
         // The units of a withdrawn offer were added after the later ones that had been taken out of it.
-        let base = rest.units[0].sequence;
-        rest.units.sort_by_key(|unit| unit.sequence.wrapping_sub(base) as i32);
+        let base = rest.units[0].origin.sequence;
+        rest.units.sort_by_key(|unit| unit.origin.sequence.wrapping_sub(base) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
         // So that is done only while invalidations require it.
         let locked = if may_invalidate(self.env, rest.traits) { rest.units.len() } else { 1 };
@@ -272,7 +272,7 @@ impl Sequenced {
         if let Some(key) = self.key_read_at_next_offer.take() {
             shared.tracking.cached.add(key.as_bytes());
         }
-        let is_uncached = || !invalidates_without_locks(env, tracking, &bundle, &bundle.batch().requests);
+        let is_uncached = || !invalidates_without_locks(env, tracking, &bundle, bundle.all_commands());
         let is_placed = is_free
             && bundle.placement.take_place_if(bundle.is_logged, &shared.sequencer, &shared.tickets, is_uncached);
         if is_placed {
@@ -320,12 +320,12 @@ fn may_invalidate(env: &Env, traits: CombinedFlags) -> bool {
     traits.may_propagate() && env.shared.has_tracking_clients() && env.config.shards_pipeline_order
 }
 
-/// Returns whether some requests of a bundle without locks write a key that a client may cache.
+/// Returns whether some commands of a bundle without locks write a key that a client may cache.
 #[inline]
-fn invalidates_without_locks(env: &Env, tracking: &Tracking, bundle: &Bundle, requests: &[Request]) -> bool {
+fn invalidates_without_locks(env: &Env, tracking: &Tracking, bundle: &Bundle, commands: Range<usize>) -> bool {
     may_invalidate(env, bundle.traits)
         && bundle.transaction.is_none()
-        && tracking.writes_cached_key(env, bundle.batch(), requests)
+        && tracking.writes_cached_key(env, bundle.commands(commands))
 }
 
 fn is_paused_for(gates: &Gates, traits: CombinedFlags) -> bool {

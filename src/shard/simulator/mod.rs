@@ -21,6 +21,7 @@ mod round_trips;
 mod runs;
 mod scripts;
 mod sequenced;
+mod series;
 mod shards;
 mod slot_moves;
 mod slow_shards;

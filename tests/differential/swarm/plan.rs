@@ -19,7 +19,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("DIRECT_RECEIVE_BYTES", 100),
     ("EVICTIONS_PER_COMMAND", 1),
     ("EVICTIONS_PER_TURN", 4),
-    ("FRAGMENT_KEYS", 1),
+    ("FRAGMENTS_PER_STEP", 1),
     ("FREE_PER_TURN", 4),
     ("HUGE_BYTES", 1000),
     ("IN_FLIGHT_BYTES", 4000),

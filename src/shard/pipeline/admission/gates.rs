@@ -55,20 +55,25 @@ impl Gates {
         self.cluster | self.any_rare()
     }
 
-    /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
-    #[inline]
-    pub(crate) fn any_rare(self) -> bool {
-        self.monitors
-            | self.tracking
+    /// Returns whether a gate is on that can refuse, delay or observe a command with one key before it is routed, if its
+    /// client does not track. The others matter only to routing, or to the shard that runs the command.
+    #[inline(always)]
+    pub(crate) fn concern_one_key_commands(&self) -> bool {
+        self.cluster
+            | self.monitors
             | self.paused
-            | self.memory_limit
             | self.full
             | self.large_replies
             | self.tier
-            | self.locks
             | self.guarded
             | self.writers_wait.is_some()
             | self.moving
+    }
+
+    /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
+    #[inline]
+    pub(crate) fn any_rare(self) -> bool {
+        self.tracking | self.memory_limit | self.locks | Gates { cluster: false, ..self }.concern_one_key_commands()
     }
 }
 

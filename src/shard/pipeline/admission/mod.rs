@@ -48,7 +48,8 @@
 //! Errors that are specific to a command are not admission. Those of queueing in MULTI, including OOM, start in
 //! `pipeline/route.rs`. Those of server commands, such as BUSY for PING and SAVE, are in `server/`.
 //!
-//! In the usual state a command pays four branches: for due moves, its session, BARRIER and the [`Gates`].
+//! In the usual state a command pays four branches: for due moves, its session, BARRIER and the [`Gates`]. Commands
+//! with one key then skip this file, so a new condition must also end their series (`pipeline/series.rs`).
 
 pub(in crate::shard) mod acl;
 pub(super) mod fetching;

@@ -30,10 +30,10 @@ pub(crate) use output::{send_missed_invalidations, write_last_invalidation};
 use self::departures::Departures;
 use crate::base::memory;
 use crate::base::transit::{Transit, capacity_of};
+use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags, keys};
 use crate::resp::Args;
-use crate::session::batch::{Batch, Request};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
@@ -135,10 +135,15 @@ impl Tracking {
 
     /// Returns whether any of these requests writes a key that a client may cache, on whichever shard.
     #[inline]
-    pub(crate) fn writes_cached_key(&self, env: &Env, batch: &Batch, requests: &[Request]) -> bool {
+    pub(crate) fn writes_cached_key<'a>(
+        &self,
+        env: &Env,
+        mut commands: impl Iterator<Item = (CommandId, Args<'a>)>,
+    ) -> bool {
         let cached = &env.shared.tracking.cached;
-        let writes_one = |request: &Request| {
-            let (command, args, mut is_cached) = (env.commands.get(request.command), batch.args(request), false);
+        let writes_one = |(id, args): (CommandId, Args<'a>)| {
+            let command = env.commands.get(id);
+            let mut is_cached = false;
             if CombinedFlags::of_flags(command.flags).may_propagate() {
                 _ = keys::for_each_key(command, &args, |index| {
                     is_cached |= cached.may_contain(args.get(index)) || self.prefixes.covers(args.get(index));
@@ -146,7 +151,7 @@ impl Tracking {
             }
             is_cached
         };
-        !(cached.is_empty() && self.prefixes.is_empty()) && requests.iter().any(writes_one)
+        !(cached.is_empty() && self.prefixes.is_empty()) && commands.any(writes_one)
     }
 
     #[inline]
