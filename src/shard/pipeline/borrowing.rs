@@ -12,6 +12,7 @@ use super::call::Route;
 use super::lookahead::LookaheadHints;
 use super::parse::request_limits;
 use super::{Dispatch, Request, Step};
+use crate::base::swarm::threshold;
 use crate::commands::Handler;
 use crate::commands::sort::uses_pattern_keys;
 use crate::keyspace::{KeyHash, Keyspace};
@@ -30,6 +31,9 @@ use crate::transaction::checkout::{KeyUse, Plan, for_each_claim};
 /// A script that could be sent to its keys' owner borrows them instead if this many scripts on other keys follow it.
 /// A check-out costs about as much as sending those.
 const MIN_FOLLOWING_SCRIPTS: usize = 3;
+/// From this many busy clients on a shard, such a script is sent anyway. Their scripts then share round trips, and the
+/// shard has other work while each is away.
+pub(in crate::shard) const SENDING_CROWD: usize = 12;
 /// What a planned command adds to [`Borrowing::waste`], and what an executed one subtracts. Planning pays if a third
 /// of the commands run.
 const PLANNED_COST: usize = 4;
@@ -114,7 +118,9 @@ impl Shard {
     ) -> Step {
         let owner = known.command.filter(|id| self.env.commands.get(*id).accepts(args));
         let owner = owner.and_then(|id| shard_of_script(&self.env, id, args));
+        let busy_clients = self.transactions.runs.count() + self.fairness.queued_clients() + self.batches.crowd();
         self.dispatch.borrowing.keeps_script = owner.is_some_and(|owner| owner != self.env.id)
+            && busy_clients < threshold!(SENDING_CROWD)
             && self.gates.may_join_run(&self.env, client)
             && self.dispatch.borrowing.should_plan()
             && self.dispatch.begins_series_of_scripts(&self.env, client, args, rest);

@@ -85,6 +85,10 @@ impl Fairness {
         !self.run_queue.is_empty()
     }
 
+    pub(crate) fn queued_clients(&self) -> usize {
+        self.run_queue.len()
+    }
+
     /// Returns whether this client is at the head of the run queue, and so runs first in the next time slice.
     #[inline]
     pub(crate) fn is_next(&self, socket: SocketId) -> bool {

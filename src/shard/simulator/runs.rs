@@ -7,6 +7,7 @@ use crate::base::clock;
 use crate::keyspace::Rng;
 use crate::observe::stats::Counters;
 use crate::shard::limits::{OUTPUT_PER_TURN_BYTES, RUN_COMMANDS, RUN_INPUT_BYTES, RUN_KEYS, RUN_QUEUE_LENGTH};
+use crate::shard::pipeline::borrowing::SENDING_CROWD;
 
 const HISTORIES: u64 = 50;
 const INCR: &str = "EVAL \"return redis.call('incr', KEYS[#KEYS])\"";
@@ -58,6 +59,23 @@ fn scripts_on_one_key_or_with_a_tag_go_to_the_owner() {
     let world = &mut World::new(2);
     assert_eq!(run(world, &lines(16, |_| format!("{INCR} 1 {}", remote(0)))).1, 0);
     assert_eq!(run(world, &lines(16, |n| format!("{INCR} 1 {{{}}}", remote(n)))).1, 0);
+}
+
+#[test]
+fn pipelined_scripts_of_many_clients_go_to_the_owner_until_the_crowd_has_left() {
+    let world = &mut World::new(2);
+    let pipeline = |client: usize| lines(16, |n| format!("{INCR} 1 {}", remote(16 * client + n)));
+    let clients: Vec<Peer> = (0..3 * SENDING_CROWD).map(|_| world.connect(0)).collect();
+    for (number, client) in clients.iter().enumerate() {
+        world.send(*client, &pipeline(number));
+    }
+    world.settle();
+    assert!(clients.iter().all(|client| world.replies(*client) == ":1 ".repeat(16)));
+    assert_eq!(counter(world, |all| all.transactions), SENDING_CROWD as u64);
+    assert_eq!(counter(world, |all| all.batches_sent), 16);
+    assert_eq!(run(world, &pipeline(0)), (":2 ".repeat(16), 0));
+    assert_eq!(run(world, &pipeline(0)), (":3 ".repeat(16), 1));
+    assert_eq!(world.data(), world.data_of_replica());
 }
 
 #[test]

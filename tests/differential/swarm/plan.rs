@@ -72,6 +72,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("SCRIPT_FETCHES", 1),
     ("SCRIPT_KEYS", 1),
     ("SEALED_BYTES", 500),
+    ("SENDING_CROWD", 1),
     ("SEND_BYTES", 1000),
     ("SEND_PIECES", 2),
     ("SEQUENCED_KEYS_PER_CLIENT", 16),

@@ -25,6 +25,9 @@ use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, ShardIo};
 
+/// Limits the round trips that it takes to forget a [`Crowd`].
+const MAX_CROWD: usize = 64;
+
 /// Command batches in transit between this shard and the others.
 #[derive(Default)]
 pub(in crate::shard) struct Batches {
@@ -39,8 +42,28 @@ pub(in crate::shard) struct Batches {
     spare: Vec<Box<Batch>>,
     /// When the outgoing batches were first kept for more commands.
     filling_since: Option<Instant>,
+    crowd: Crowd,
     held_back: HeldBack,
     unread: StalledClients,
+}
+
+/// The most replies that have recently arrived in one tick. It falls by one with each tick that has fewer.
+#[derive(Default)]
+struct Crowd {
+    size: usize,
+    tick: u64,
+    replies_in_tick: usize,
+}
+
+impl Crowd {
+    fn count(&mut self, tick: u64, replies: usize) {
+        if std::mem::replace(&mut self.tick, tick) != tick {
+            self.replies_in_tick = 0;
+            self.size = self.size.saturating_sub(1);
+        }
+        self.replies_in_tick += replies;
+        self.size = self.size.max(self.replies_in_tick).min(MAX_CROWD);
+    }
 }
 
 /// The state of an outgoing batch after a command has been added.
@@ -148,6 +171,12 @@ impl Batches {
         let lengths = self.outgoing.iter().flatten().flatten().map(|batch| batch.requests.len());
         let (batches, commands) = lengths.fold((0, 0), |(batches, commands), length| (batches + 1, commands + length));
         batches >= MIN_BATCHES_TO_FILL && commands < batches * FILLED_BATCH_COMMANDS
+    }
+
+    /// Returns about how many commands of this shard's clients have recently shared a round trip.
+    #[inline]
+    pub(crate) fn crowd(&self) -> usize {
+        self.crowd.size
     }
 
     /// Frees half of the spare batches.

@@ -107,6 +107,7 @@ impl Shard {
             self.deliver_block(io, &batch, &block.verdict);
             return self.batches.recycle(batch);
         }
+        self.batches.crowd.count(self.metrics.stats.counters.ticks, batch.responses.len());
         let mut start = Mark::default();
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             if response.deferred {
