@@ -14,6 +14,7 @@
 
 mod curve;
 mod demand;
+mod fitted;
 mod floor;
 mod heat;
 mod load;
