@@ -54,9 +54,12 @@ const MIN_NEIGHBOUR_CPU_USAGE: f64 = 0.9;
 /// Shards that lack their own CPU are deactivated when the run-queue wait exceeds this value. The unit is seconds of
 /// waiting per second, for each such shard.
 const CONTENTION_WAIT_THRESHOLD: f64 = 0.25;
-/// An increase in the shard count is reverted if throughput falls below this fraction of its earlier value. Smaller
-/// losses are indistinguishable from noise.
-const MIN_THROUGHPUT_AFTER_GROWTH: f64 = 0.8;
+/// An increase in the shard count is reverted unless the throughput per shard keeps this fraction of its earlier value.
+/// So a large step must show a gain, but a small step, whose gain would be lost in the noise, only must not do harm.
+const MIN_THROUGHPUT_PER_SHARD: f64 = 2.0 / 3.0;
+/// The bounds of the total throughput that [`MIN_THROUGHPUT_PER_SHARD`] requires, relative to its earlier value. A loss
+/// of a fifth is never noise, and a gain of 5% is worth any CPU time.
+const REQUIRED_THROUGHPUT: RangeInclusive<f64> = 0.8..=1.05;
 /// How long after an increase in the shard count it can still be reverted.
 const TRIAL_MS: u64 = 3_000;
 /// How long the shard count may not grow after an increase was reverted. Each repetition multiplies the time by eight.
@@ -96,7 +99,7 @@ pub(super) struct CountChooser {
     /// [`SLOWDOWN_MS`].
     last_full_speed_ms: u64,
     /// The measurement with the highest throughput before a recent increase in the shard count. It is kept for
-    /// [`TRIAL_MS`], to detect that the increase did harm.
+    /// [`TRIAL_MS`], to detect that the increase did not pay.
     baseline: Option<Load>,
     /// The load for which an increase was reverted. Similar loads may not exceed its shard count for `bar_lasts_ms`,
     /// starting at `barred_ms`.
@@ -233,15 +236,19 @@ impl CountChooser {
         now_ms < self.barred_ms + self.bar_lasts_ms && load.has_shape_of(&self.barred)
     }
 
-    /// Detects an increase in the shard count that did harm for reasons outside the model, such as locks, and returns
-    /// the previous count. This requires that clients are queueing, and that either throughput has dropped or `target`
-    /// is no larger than the previous count. The traffic is not checked for similarity, because a collapse changes the
-    /// time per command.
+    /// Detects an increase in the shard count that did not pay for reasons outside the model, such as locks, and
+    /// returns the previous count. Either throughput is below [`REQUIRED_THROUGHPUT`], or `target` is no larger than
+    /// the previous count. Clients must also be queueing, because a load whose demand is met cannot gain throughput.
+    ///
+    /// More shards can slow the commands down, which looks like a slower machine or like other traffic. So unlike the
+    /// curves, this check neither normalises the machine's speed nor requires similar traffic.
     fn count_before_failed_growth(&self, load: &Load, target: usize) -> Option<usize> {
         let (baseline, total) = (self.baseline.filter(|baseline| baseline.active < load.active)?, &load.total);
-        let has_lost =
-            load.age_ms >= SETTLED_MS && total.commands < MIN_THROUGHPUT_AFTER_GROWTH * baseline.total.commands;
-        (total.queued > total.clients / 4.0 && (has_lost || target <= baseline.active)).then_some(baseline.active)
+        let growth = load.active as f64 / baseline.active as f64;
+        let required =
+            (MIN_THROUGHPUT_PER_SHARD * growth).clamp(*REQUIRED_THROUGHPUT.start(), *REQUIRED_THROUGHPUT.end());
+        let falls_short = load.age_ms >= SETTLED_MS && total.commands < required * baseline.total.commands;
+        (total.queued > total.clients / 4.0 && (falls_short || target <= baseline.active)).then_some(baseline.active)
     }
 
     /// Returns the next shard count to try, and the reason to report if that count is larger than the current one.

@@ -25,6 +25,10 @@ pub(super) struct Machine {
     pub client: f64,
     /// The time after which an event-loop tick stops reading requests.
     pub turn: f64,
+    /// Effects of several active shards that the policy's model does not know. Commands take `command_slowdown` times
+    /// as long, as with contended cache lines. Each unit of work also blocks its shard for `stall` units of idle time.
+    pub command_slowdown: f64,
+    pub stall: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +97,17 @@ pub(super) fn log_uniform(rng: &mut Rng, low: f64, high: f64) -> f64 {
 
 impl Machine {
     pub(super) fn measured(processors: usize) -> Machine {
-        Machine { processors, read_write: 8.0, wake_up: 7.0, batch: 1.0, hop: 0.1, client: 15.0, turn: 500.0 }
+        Machine {
+            processors,
+            read_write: 8.0,
+            wake_up: 7.0,
+            batch: 1.0,
+            hop: 0.1,
+            client: 15.0,
+            turn: 500.0,
+            command_slowdown: 1.0,
+            stall: 0.0,
+        }
     }
 
     /// Returns a machine whose costs are each between half and twice the measured value.
@@ -109,6 +123,8 @@ impl Machine {
     /// Simulates `load` and returns the steady state. `shares` holds the fraction of the commands that each active
     /// shard executes.
     pub(super) fn serve(self, load: Workload, shares: &[f64]) -> State {
+        let slowdown = if shares.len() > 1 { self.command_slowdown } else { 1.0 };
+        let load = Workload { command: slowdown * load.command, ..load };
         let mut run = Run::new(self, load, shares);
         run.advance(3 * load.connections + 300);
         let began = run.now;
@@ -273,10 +289,12 @@ impl Run {
     /// Charges `time` of work to shard `id`, and returns the time at which the work ends.
     fn work(&mut self, id: usize, time: f64) -> f64 {
         let has_neighbour = id + self.load.neighbours >= self.machine.processors;
+        let stall = if self.shards.len() > 1 { self.machine.stall * time } else { 0.0 };
         let shard = &mut self.shards[id];
         self.free[id] = self.free[id].max(self.now) + if has_neighbour { 2.0 * time } else { time };
         shard.tally.busy += time;
         shard.tally.waited += self.free[id] - shard.done.max(self.now) - time;
+        self.free[id] += stall;
         shard.done = self.free[id];
         shard.done
     }

@@ -75,6 +75,70 @@ fn multi_key_loads_are_near_the_best_fixed_number_after_two_seconds() {
     }
 }
 
+/// Runs 64 pipelining clients for five minutes on two CPUs, with 20 seeds. Checks that two shards serve `gain` times as
+/// much as one and that the count does not cycle. Returns the mean share of the time with two active shards.
+fn share_of_time_on_two_shards(machine: Machine, local_client: bool, gain: f64) -> f64 {
+    const SECONDS: u64 = 300;
+    let load = Workload { local_client, command: 2.0, ..Workload::closed(64, 16) };
+    let [one, two] = [1, 2].map(|active| simulate_fixed_shard_count(machine, load, active).commands);
+    assert!((two / one - gain).abs() < 0.02, "{}", two / one);
+    let (runs, mut states, mut seconds_on_two) = (20 * seeds().end, HashMap::new(), 0);
+    for seed in 0..runs {
+        let mut node = Node { machine, states, ..Node::new(2, seed) };
+        for _ in 0..SECONDS {
+            node.run(load, 1_000);
+            seconds_on_two += u64::from(node.active == 2);
+        }
+        assert!((1..=6).contains(&node.changes), "{}", node.changes);
+        states = node.states;
+    }
+    let share = seconds_on_two as f64 / (runs * SECONDS) as f64;
+    println!("two shards serve {gain:.2} times as much as one, and are active {share:.2} of the time");
+    share
+}
+
+/// Commands that are slower on two shards look like a slower machine, so the corrected curves still show a gain.
+#[test]
+fn growth_that_slows_commands_and_gains_nothing_is_reverted() {
+    // A gain of 1.0 is within the noise of the required gain, so some of its trials pass.
+    for (local_client, hop, command_slowdown, stall, gain, max_share) in [
+        (false, 1.0, 2.6, 0.0, 0.8, 0.05),
+        (true, 1.0, 2.0, 0.0, 0.89, 0.05),
+        (true, 0.1, 1.4, 0.5, 0.88, 0.05),
+        (false, 1.0, 2.0, 0.0, 1.0, 0.5),
+    ] {
+        let machine = Machine { hop, command_slowdown, stall, client: 4.0, ..Machine::measured(2) };
+        assert!(share_of_time_on_two_shards(machine, local_client, gain) < max_share);
+    }
+}
+
+#[test]
+fn growth_that_slows_commands_but_gains_throughput_is_kept() {
+    let machine = Machine { hop: 1.0, command_slowdown: 1.66, ..Machine::measured(2) };
+    assert!(share_of_time_on_two_shards(machine, false, 1.15) > 0.9);
+}
+
+/// One shard barely serves this load, so a second one adds headroom but no throughput.
+#[test]
+fn growth_that_meets_an_open_loop_demand_does_not_count_as_a_loss() {
+    let (load, mut states) = (Workload::open(118e3), HashMap::new());
+    let (runs, mut grown) = (20 * seeds().end, 0);
+    for seed in 0..runs {
+        let mut node = Node { states, ..Node::new(2, seed) };
+        while node.now_ms < 60_000 {
+            node.now_ms += ROUND_MS;
+            let sample = node.sample(load);
+            if let Some(decision) = node.balancer.decide(&sample, &node.map, 1..=2) {
+                assert!(!decision.reason.starts_with(Reason::Loss.text()), "{}", decision.reason);
+                node.carry_out(decision);
+            }
+        }
+        grown += u64::from(node.changes > 0);
+        states = node.states;
+    }
+    assert!(grown > runs / 2, "{grown}");
+}
+
 #[test]
 fn shards_are_released_when_the_load_ends() {
     for seed in seeds() {
