@@ -532,6 +532,9 @@ unsafe extern "C" {
     fn mi_realloc(block: *mut u8, bytes: usize) -> *mut u8;
 }
 
+/// The size of the two reference counts that precede the contents of an `Arc`.
+pub(crate) const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
+
 /// Returns the size class that mimalloc uses for `bytes`: steps of 16 up to 128, then four classes per doubling.
 #[inline]
 pub fn good_size(bytes: usize) -> usize {

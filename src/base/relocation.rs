@@ -16,15 +16,13 @@ use std::ops::ControlFlow;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use super::memory::{LARGE_BLOCK_BYTES, is_sparse};
+use super::memory::{ARC_HEADER_BYTES, LARGE_BLOCK_BYTES, is_sparse};
 use super::slab;
 
 /// The size above which [`Scope::skips_largest`] applies. The 4 KiB that a released block keeps are 5 % of it.
 const LARGEST_FROM_BYTES: usize = 80 << 10;
 /// The bytes after which a step pauses. Its last part can exceed the limit.
 const MAX_MOVED_BYTES_PER_STEP: usize = 256 << 10;
-/// The two counters that precede the contents of an `Arc`.
-const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
 /// The result of a walk: `Break` if it has paused.
 pub(crate) type Walk = ControlFlow<()>;

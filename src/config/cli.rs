@@ -11,14 +11,12 @@ use std::path::{self, Path};
 
 use super::directives::Config;
 use super::error::{ConfigError, Origin};
-use super::parse::{Reader, Review, edit_distance};
+use super::parse::{MAX_SUGGESTION_DISTANCE, Reader, Review, edit_distance};
 use crate::base::version::VERSION;
 use crate::types::quote::{quote, split_quoted};
 
 /// The environment variable that holds the default of `protected-mode`. It is meant for container images.
 const PROTECTED_MODE_VARIABLE: &str = "BASALT_DEFAULT_PROTECTED_MODE";
-/// The largest edit distance at which a tool is suggested.
-const MAX_TYPOS: usize = 2;
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -176,7 +174,7 @@ fn similar_tool(word: &str) -> Option<(usize, &'static str)> {
     let known = EXAMPLES.lines().filter_map(|line| line.strip_prefix("  basalt ")?.split(' ').next());
     let distance = |name: &str| edit_distance(&word.to_ascii_lowercase(), name.trim_start_matches('-'));
     let nearest = known.filter(|name| !name.is_empty()).map(|name| (distance(name), name)).min();
-    nearest.filter(|(typos, _)| *typos <= MAX_TYPOS)
+    nearest.filter(|(typos, _)| *typos <= MAX_SUGGESTION_DISTANCE)
 }
 
 /// Returns whether `word` is a misspelt tool. As the first argument, it causes an error that suggests the tool.

@@ -28,8 +28,8 @@ pub(super) const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The number of errors after which a review stops reading, because the file is probably no configuration.
 const MAX_REVIEWED_ERRORS: usize = 1000;
 const SENTINEL_PORT: u16 = 26379;
-/// The maximum edit distance at which an unknown name is treated as a typo of a directive.
-const MAX_SUGGESTION_DISTANCE: usize = 2;
+/// The maximum edit distance at which an unknown name is treated as a typo of a directive or a tool.
+pub(super) const MAX_SUGGESTION_DISTANCE: usize = 2;
 
 /// A `sentinel` directive, which the Sentinel interprets later.
 #[derive(Clone, Debug, PartialEq, Eq)]

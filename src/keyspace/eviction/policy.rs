@@ -229,7 +229,7 @@ impl Policy {
     /// Returns the clock value after an access, if that is just the time. It then does not depend on the old value.
     #[inline(always)]
     pub(in crate::keyspace) fn recency_clock(&self, now_ms: u64) -> Option<u32> {
-        let is_recency = !(self.kind.is_lfu() || self.kind.is_adaptive() || self.kind.is_lrm());
+        let is_recency = !(self.kind.counts_accesses() || self.kind.is_lrm());
         (self.touches && is_recency).then(|| lru_clock_seconds(now_ms))
     }
 

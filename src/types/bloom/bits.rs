@@ -10,12 +10,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 
-use crate::base::memory;
+use crate::base::memory::{self, ARC_HEADER_BYTES};
 use crate::base::prefetch;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 
-/// The two counters that precede the contents of an `Arc`.
-const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 /// The allocation of one page. An item touches a page per hash, so adding to a shared array copies this much per hash.
 const PAGE_BLOCK_BYTES: usize = 4096;
 const PAGE_BYTES: usize = PAGE_BLOCK_BYTES - ARC_HEADER_BYTES;

@@ -32,6 +32,7 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 use directory::{Directory, Emptied, LocalDepth, drop_from_end};
 use segment::{FINER_BITS, Segment};
 
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::prefetch;
 use crate::types::extendible::MAX_MERGED_LEN;
 
@@ -47,8 +48,6 @@ const MAX_MERGED_SEGMENTS: usize = 1 << (MAX_NODE_BITS - 1);
 const MEAN_SPARE_ELEMENTS: usize = 8;
 /// Average number of pointers in a node's directory per segment, including empty ones.
 const MEAN_SLOTS_PER_SEGMENT: usize = 2;
-/// Size of an `Arc`'s reference counts.
-const ARC_BYTES: usize = 16;
 
 /// An owning pointer to one allocation that contains a name. A clone either shares the allocation or copies it.
 ///
@@ -303,8 +302,8 @@ impl<E: Element> Dict<E> {
     /// in full by each clone.
     pub(crate) fn heap_bytes(&self) -> usize {
         let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS_PER_SEGMENT * size_of::<usize>();
-        let segment = ARC_BYTES + size_of::<Segment<E>>() + spare;
-        let nodes = self.nodes.len() * (ARC_BYTES + size_of::<Node<E>>()) + self.nodes.heap_bytes();
+        let segment = ARC_HEADER_BYTES + size_of::<Segment<E>>() + spare;
+        let nodes = self.nodes.len() * (ARC_HEADER_BYTES + size_of::<Node<E>>()) + self.nodes.heap_bytes();
         self.element_bytes + self.len * size_of::<E>() + self.segments * segment + nodes
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::packed::{self, CONTAINER_HEADER_BYTES, Name, STRING_HEADER_BYTES, TREE_FROM_BYTES, Type};
 use super::value::Entries;
-use crate::base::memory::good_size;
+use crate::base::memory::{ARC_HEADER_BYTES, good_size};
 use crate::types::hash::Hash;
 
 /// The size into which packed entries are cut. A run is cut again once it has doubled.
@@ -21,9 +21,6 @@ pub(super) const RUN_BYTES: usize = TREE_FROM_BYTES / 2;
 
 /// Up to here, searching the members of an object takes about a microsecond.
 const INDEX_FROM_MEMBERS: usize = 256;
-
-/// The reference counts of an `Arc`.
-const ARC_BYTES: usize = 2 * size_of::<usize>();
 
 /// Consecutive entries of a tree, or a part of its text.
 #[derive(Clone, Default)]
@@ -73,7 +70,7 @@ impl Run {
     }
 
     fn heap_bytes(&self) -> usize {
-        let own = self.bytes.as_ref().map_or(0, |bytes| good_size(ARC_BYTES + bytes.len()));
+        let own = self.bytes.as_ref().map_or(0, |bytes| good_size(ARC_HEADER_BYTES + bytes.len()));
         own + self.child().map_or(0, |child| child.heap_bytes())
     }
 }
@@ -141,7 +138,7 @@ impl Tree {
 
     pub(super) fn heap_bytes(&self) -> usize {
         let index = self.index.as_ref().map_or(0, |index| size_of::<Index>() + index.serials.heap_bytes());
-        let own = good_size(ARC_BYTES + size_of::<Tree>()) + good_size(self.runs.capacity() * size_of::<Run>());
+        let own = good_size(ARC_HEADER_BYTES + size_of::<Tree>()) + good_size(self.runs.capacity() * size_of::<Run>());
         own + index + self.run_heap_bytes
     }
 

@@ -10,15 +10,13 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::Arc;
 
 use super::run::Tally;
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 use crate::types::lz4::{self, Lz4, Packing};
 
 /// Maximum size of a node with several elements. With the `Arc`'s counters, the allocation is 2 KiB. Smaller nodes have
 /// more overhead, and larger ones are slower to decompress and copy.
 pub(super) const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - ARC_HEADER_BYTES };
-
-/// Size of an `Arc`'s reference counts.
-const ARC_HEADER_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Node {

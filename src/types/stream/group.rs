@@ -19,10 +19,8 @@ use super::id_map::IdMap;
 use super::log::Log;
 use super::pending::{ConsumerId, Pending, PendingList};
 use super::sequence::Sequence;
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{Mover, Relocate, Walk};
-
-/// Size of an `Arc`'s reference counts.
-const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
 pub struct Consumer {
@@ -339,7 +337,7 @@ impl Group {
     pub fn heap_bytes(&self) -> usize {
         let consumer = |number: &u32| {
             let name_bytes = self.consumer(ConsumerId(*number)).map_or(0, |consumer| consumer.name.len());
-            ARC_BYTES + size_of::<Consumer>() + name_bytes
+            ARC_HEADER_BYTES + size_of::<Consumer>() + name_bytes
         };
         self.name.len()
             + self.pending.heap_bytes()

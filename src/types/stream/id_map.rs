@@ -14,15 +14,13 @@ use std::sync::Arc;
 
 use super::id::Id;
 use super::sequence::Sequence;
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{Mover, Relocate, Walk};
 
 /// Maximum entries per leaf. Small in tests, so that leaves split and join.
 pub(super) const MAX_LEAF_LEN: usize = if cfg!(test) { 8 } else { 128 };
 const SPARSE_LEAF_LEN: usize = MAX_LEAF_LEN / 4;
 const MAX_JOINED_LEN: usize = MAX_LEAF_LEN / 4 * 3;
-
-/// Size of an `Arc`'s reference counts.
-const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct IdMap<V> {
@@ -355,7 +353,7 @@ impl<V: Clone> IdMap<V> {
             (1, Some(top)) => top.leaf.ids.capacity(),
             (leaves, _) => leaves * MAX_LEAF_LEN,
         };
-        self.leaves.heap_bytes() + self.leaves.len() * (ARC_BYTES + size_of::<Leaf<V>>()) + entries * entry
+        self.leaves.heap_bytes() + self.leaves.len() * (ARC_HEADER_BYTES + size_of::<Leaf<V>>()) + entries * entry
     }
 
     #[cfg(test)]

@@ -15,15 +15,16 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::id::Id;
-use super::producer::{ARC_BYTES, Producer};
+use super::producer::Producer;
 use super::sequence::Sequence;
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 
 /// The shortest time between two checks of one producer for expired records. Redis checks once per second.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
 /// The memory of a producer without its name and records: its allocation, and its items in `producers` and `checks`.
-const PRODUCER_BYTES: usize = 2 * ARC_BYTES + size_of::<Producer>() + 3 * size_of::<(Name, u64)>();
+const PRODUCER_BYTES: usize = 2 * ARC_HEADER_BYTES + size_of::<Producer>() + 3 * size_of::<(Name, u64)>();
 
 /// A producer's name.
 type Name = Arc<[u8]>;
@@ -215,7 +216,7 @@ impl Idempotency {
 
     /// Estimates the heap size, including the shared allocation that holds `self`.
     pub(super) fn heap_bytes(&self) -> usize {
-        ARC_BYTES + size_of::<Self>() + self.producer_bytes
+        ARC_HEADER_BYTES + size_of::<Self>() + self.producer_bytes
     }
 
     #[cfg(test)]

@@ -10,11 +10,10 @@ use hashbrown::HashTable;
 
 use super::sequence::Sequence;
 use super::{Id, IdempotencyLimits};
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 use crate::types::dict::hash;
 
-/// Size of an `Arc`'s reference counts.
-pub(super) const ARC_BYTES: usize = 16;
 /// The mean number of records in one part of a full index.
 const PART_RECORDS: usize = 100;
 /// A serial number and a control byte, in a table that is half full.
@@ -142,7 +141,7 @@ impl Producer {
             serials.filter(|serial| position(serial) < at).for_each(|serial| *serial = serial.wrapping_add(1));
         }
         self.oldest_serial = self.oldest_serial.wrapping_add(1);
-        self.iid_bytes -= ARC_BYTES + iid.len();
+        self.iid_bytes -= ARC_HEADER_BYTES + iid.len();
     }
 
     /// Adds a record as the newest. It displaces a record with the same iid, or else the oldest if the queue is full.
@@ -163,11 +162,11 @@ impl Producer {
         let rehash = |serial: &Serial| hash(&self.order.get(position_of(*serial, self.oldest_serial)).iid);
         let part = self.part_of(iid_hash);
         Arc::make_mut(self.index[part].get_or_insert_default()).0.insert_unique(iid_hash, serial, rehash);
-        self.iid_bytes += ARC_BYTES + iid.len();
+        self.iid_bytes += ARC_HEADER_BYTES + iid.len();
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        let part_bytes = self.index.len().min(self.len()) * (ARC_BYTES + size_of::<IndexPart>());
+        let part_bytes = self.index.len().min(self.len()) * (ARC_HEADER_BYTES + size_of::<IndexPart>());
         let index_bytes = size_of_val(&*self.index) + part_bytes + self.len() * INDEX_BYTES_PER_RECORD;
         self.iid_bytes + self.order.records.heap_bytes() + index_bytes
     }

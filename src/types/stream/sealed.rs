@@ -5,11 +5,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::block::{Block, BlockMeta};
+use crate::base::memory::ARC_HEADER_BYTES;
 use crate::base::relocation::{DONE, Mover, Relocate, Walk};
 use crate::types::lz4::{Lz4, decompress};
-
-/// Size of an `Arc`'s reference counts.
-const ARC_HEADER_BYTES: usize = 16;
 
 /// A stream block that receives no more entries. It is shared between clones and copied on write.
 #[derive(Clone)]
