@@ -482,7 +482,7 @@ SIDE_BY_SIDE = (
 SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
-        *(throughput, loads, memory, failover, groups, latency, shards, serial, visits),
+        *(throughput, loads, memory, failover, second_cpu, groups, latency, shards, serial, visits),
         *SIDE_BY_SIDE,
         *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),

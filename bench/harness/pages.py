@@ -33,22 +33,32 @@ def rewrite(page: Path, name: str, text: str) -> None:
     page.write_text(f"{before}\n{text}\n\n{after}")
 
 
+def headline_ratio(cell: str, *, is_rate: bool) -> str:
+    """Returns a ratio without its spread, and in bold if it is a loss."""
+    if cell.endswith(TIE):
+        return without_spread(cell)
+    value = parse_ratio(cell)
+    is_loss = value < 1 if is_rate else value > 1
+    return f"**{value:.2f}**" if is_loss else f"{value:.2f}"
+
+
 def comparison(row: Row) -> Row:
-    """Returns a load's row of the headline, with each loss in bold."""
-
-    def ratio(column: str) -> str:
-        text = row[column]
-        if text.endswith(TIE):
-            return without_spread(text)
-        value = parse_ratio(text)
-        is_loss = value < 1 if column.startswith("rate") else value > 1
-        return f"**{value:.2f}**" if is_loss else f"{value:.2f}"
-
+    """Returns a load's row of the headline."""
     return {
         "load": row["load"],
         "requests/s": f"{float(row['thousand/s']) * 1000:,.0f}",
-        "rate": ratio("rate ratio"),
-        "CPU": ratio("CPU ratio"),
+        "rate": headline_ratio(row["rate ratio"], is_rate=True),
+        "CPU": headline_ratio(row["CPU ratio"], is_rate=False),
+    }
+
+
+def gain(row: Row) -> Row:
+    """Returns a load's row of the headline on the second CPU."""
+    return {
+        "load": row["load"],
+        "one shard: requests/s": f"{float(row['one shard: thousand/s']) * 1000:,.0f}",
+        "rate": headline_ratio(row["one shard: rate ratio"], is_rate=True),
+        "two shards over one": headline_ratio(row["two shards: rate to one"], is_rate=True),
     }
 
 
@@ -88,8 +98,8 @@ class Pages:
         return split(self.figures, name)[1].splitlines()[-1].partition(", Linux")[0]
 
     def headline(self) -> str:
-        quoted = "throughput", "loads", "memory", "failover"
-        throughput, loads, memory, failover = map(self.table, quoted)
+        quoted = "throughput", "loads", "memory", "failover", "second-cpu"
+        throughput, loads, memory, failover, second_cpu = map(self.table, quoted)
         key = {row["server"]: row[STRING_BYTES] for row in memory}
         killed = next(row["median, ms"] for row in failover if row["event"] == "kill -9")
         machines = " and on ".join(dict.fromkeys(map(self.machine, quoted)))
@@ -114,4 +124,9 @@ class Pages:
         )
         table = format_table([comparison(row) for row in throughput + loads])
         items = (textwrap.fill(note, LINE_WIDTH, initial_indent="- ", subsequent_indent="  ") for note in notes)
-        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, "\n".join(items)])
+        gains_lead = (
+            "Those generators take one of the two CPUs. A cheaper one shows the most that one shard serves, and what "
+            "a second shard adds:"
+        )
+        gains = textwrap.fill(gains_lead, LINE_WIDTH), format_table([gain(row) for row in second_cpu])
+        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, "\n".join(items), *gains])
