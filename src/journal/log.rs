@@ -32,7 +32,7 @@ pub struct LogBatch {
     pub clients: usize,
     /// The ID of the first of these clients, or 0.
     pub first_client: u64,
-    /// Set by [`LogBatch::prepare`]. It is boxed because each part of a bundle contains two batches.
+    /// Set by [`LogBatch::prepare`]. It is boxed because few batches have it.
     pub(crate) prepared: Option<Box<Prepared>>,
     pub(crate) transit: Transit,
 }

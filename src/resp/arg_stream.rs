@@ -1,15 +1,13 @@
 //! The arguments of many commands in one buffer, for commands that run later or on another shard.
 //!
-//! A command is a header, its spans and its bytes, in that order. A shard that runs the commands in turn therefore reads
-//! consecutive cache lines. Large arguments are shared, not copied.
+//! A command is a header, its spans and its bytes, in that order. A shard that runs the commands in turn therefore
+//! reads consecutive cache lines. Large arguments are shared, not copied.
 
 use super::{Args, LargeArgs, Span};
 use crate::base::prefetch;
 use crate::base::transit::Transit;
 
-/// A header is the number of spans, the number of bytes, and the index of the command's first large argument.
-const HEADER_BYTES: usize = 3 * size_of::<u32>();
-/// Takes the place of that index if the bytes are the client's whole frame.
+/// Replaces the index of the first large argument in a header, if the bytes are the client's whole frame.
 const FRAMED: u32 = u32::MAX;
 
 /// Where a command is in its [`ArgStream`]. Its low alignment saves padding in the records that hold it.
@@ -25,6 +23,9 @@ pub(crate) struct ArgStream {
 }
 
 impl ArgStream {
+    /// A header is the number of spans, the number of bytes, and the index of the command's first large argument.
+    pub(crate) const HEADER_BYTES: usize = 3 * size_of::<u32>();
+
     /// Returns the position that the next command will have.
     #[inline(always)]
     pub(crate) fn end(&self) -> ArgsAt {
@@ -67,7 +68,7 @@ impl ArgStream {
     /// Makes room for a command, and writes its header. The parser rejects requests that would overflow a `u32`.
     #[inline(always)]
     fn begin_command(&mut self, spans: usize, bytes: usize, first_large: u32) {
-        let total_bytes = HEADER_BYTES + spans * size_of::<Span>() + bytes;
+        let total_bytes = Self::HEADER_BYTES + spans * size_of::<Span>() + bytes;
         if self.buf.capacity() - self.buf.len() < total_bytes {
             self.grow(total_bytes);
         }
@@ -82,7 +83,7 @@ impl ArgStream {
 
     #[inline(always)]
     pub(crate) fn get(&self, ArgsAt(at): ArgsAt) -> Args<'_> {
-        let (header, rest) = self.buf[at..].split_at(HEADER_BYTES);
+        let (header, rest) = self.buf[at..].split_at(Self::HEADER_BYTES);
         let [spans, bytes, first_large] = [0, 1, 2].map(|field| u32::from_ne_bytes(header.as_chunks().0[field]));
         let (spans, rest) = rest.split_at(spans as usize * size_of::<Span>());
         match first_large {

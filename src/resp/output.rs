@@ -330,8 +330,8 @@ impl Out {
         self.buf.extend_from_slice(&other.buf[start.bytes..end.bytes]);
     }
 
-    /// Appends the content between two marks of `other`, unless the node lacks the memory. The output is then incomplete.
-    /// Returns the size that it has gained.
+    /// Appends the content between two marks of `other`, unless the node lacks the memory, which makes the output
+    /// incomplete. Returns the size that it has gained.
     #[inline(always)]
     pub(crate) fn try_append_range(&mut self, other: &Out, range: Range<Mark>) -> usize {
         let bytes = &other.buf[range.start.bytes..range.end.bytes];

@@ -118,9 +118,9 @@ impl Batch {
         self.args.copied_bytes()
     }
 
-    /// Returns the memory that the batch holds, including large arguments.
+    /// Returns the size of all arguments with their spans. The limits on a client's queued commands apply to it.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.args.copied_bytes() + self.args.large_bytes()
+        self.args.copied_bytes() - self.requests.len() * ArgStream::HEADER_BYTES + self.args.large_bytes()
     }
 
     /// Returns whether the batch belongs to heavy clients, which send long pipelines or slow commands. Their commands
@@ -198,8 +198,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::resp::OwnedArgs;
     use crate::resp::parser::{Limits, Parser};
+    use crate::resp::{OwnedArgs, Span};
 
     /// The frame of a request, and its arguments.
     type FrameAndArguments<'a> = (Option<&'a [u8]>, Vec<&'a [u8]>);
@@ -246,5 +246,7 @@ mod tests {
             (None, del),
         ];
         assert_eq!(carried, expected);
+        let (words, spans) = (2 * "SETcDELd".len() + 2 * value.len(), 3 + 2 + 4 * 3);
+        assert_eq!(batch.held_bytes(), frames.concat().len() + words + spans * size_of::<Span>());
     }
 }

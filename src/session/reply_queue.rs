@@ -207,8 +207,9 @@ impl Replies {
         })
     }
 
-    /// Accepts one or more of `count` consecutive replies to sequenced commands, from number `sequence` on. `write` gets
-    /// a buffer and the most replies that it may append, and returns their number. Returns false if they were discarded.
+    /// Accepts one or more of `count` consecutive replies to sequenced commands, from number `sequence` on. `write`
+    /// gets a buffer and the most replies that it may append, and returns their number. Returns false if they were
+    /// discarded.
     #[inline(always)]
     pub(crate) fn answer_series(
         &mut self,

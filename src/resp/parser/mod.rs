@@ -442,7 +442,8 @@ impl Parser {
 }
 
 /// Adds the spans of up to `remaining` arguments from offset `at` on, while each has fully arrived, has a plain
-/// `$<digits>` length line, and has at most `max_len` bytes. Returns the offset after them, and the number still missing.
+/// `$<digits>` length line, and has at most `max_len` bytes. Returns the offset after them, and the number that is
+/// still missing.
 #[inline(always)]
 fn take_whole_arguments(
     input: &[u8],
@@ -463,8 +464,9 @@ fn take_whole_arguments(
     (at, remaining)
 }
 
-/// Parses `<marker><one to seven digits>\r` and the byte after it, at offset `at`. Returns the number and the offset after
-/// the line. Returns `None` for other input, or if the line has one digit and ends the input. The slow path then takes it.
+/// Parses `<marker><one to seven digits>\r` and the byte after it, at offset `at`. Returns the number and the offset
+/// after the line. Returns `None` for other input, or if the line has one digit and ends the input. The slow path then
+/// takes it.
 #[inline(always)]
 fn parse_short_length_line(input: &[u8], at: usize, marker: u8) -> Option<(usize, usize)> {
     const MAX_VALUE: usize = 9_999_999;

@@ -1,5 +1,5 @@
-//! A parser for commands that have arrived whole. It keeps the arguments of several commands at once, and has no state
-//! between two of them.
+//! A parser for commands that have arrived whole. It keeps the arguments of several commands at once, but cannot resume
+//! an incomplete one.
 //!
 //! Invariants
 //! - Whatever it takes, [`Parser`] would take with the same arguments. It leaves all other input to that parser.
@@ -159,7 +159,8 @@ mod tests {
             prop_assert!(cut > 0 || commands.len() >= plain);
             for (at, command) in commands {
                 let mut parser = Parser::default();
-                prop_assert_eq!(parser.parse(&input[at..], &limits), Ok(Parsed::Command { consumed: command.end() - at }));
+                let consumed = command.end() - at;
+                prop_assert_eq!(parser.parse(&input[at..], &limits), Ok(Parsed::Command { consumed }));
                 let (found, expected) = (whole.args(command, input), parser.args(&input[at..]));
                 prop_assert!(found.iter_from(0).eq(expected.iter_from(0)));
                 prop_assert_eq!(found.frame(), expected.frame());

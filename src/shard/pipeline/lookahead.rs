@@ -31,7 +31,7 @@ struct ParsedCommand {
     place: WholeCommand,
     id: Option<CommandId>,
     key: Key,
-    /// Valid as far as `key` says.
+    /// The key's slot, unless it is [`Key::Unknown`], and its hash if it is [`Key::Here`] or [`Key::There`].
     hash: KeyHash,
     /// The handler of a command that can be part of a series.
     handler: Option<DataHandler>,

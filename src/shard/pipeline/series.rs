@@ -27,8 +27,8 @@ pub(in crate::shard) struct OneKey<'a> {
 }
 
 impl Shard {
-    /// Runs or sequences the series that begins at index `first` of the commands parsed from `bytes`. Returns its length,
-    /// which is 0 if that command must be admitted alone.
+    /// Runs or sequences the series that begins at index `first` of the commands parsed from `bytes`. Returns its
+    /// length, which is 0 if that command must be admitted alone.
     #[inline]
     pub(super) fn execute_series(
         &mut self,
@@ -85,7 +85,8 @@ impl Shard {
     }
 }
 
-/// Returns whether a client has no state that concerns the admission of a [`OneKey`] command. No such command changes that.
+/// Returns whether a client has no state that concerns the admission of a [`OneKey`] command. No such command
+/// changes that.
 #[inline(always)]
 fn is_ordinary(client: &Client) -> bool {
     let session = &client.session;

@@ -141,8 +141,8 @@ impl Shard {
         count
     }
 
-    /// Runs fragments of one command of a multi-shard unit. Inside a block, a command is not admitted a second time, and
-    /// its writes are kept apart.
+    /// Runs fragments of one command of a multi-shard unit. Inside a block, a command is not admitted a second time,
+    /// and its writes are kept apart.
     #[inline(never)]
     fn run_in_unit(
         &mut self,

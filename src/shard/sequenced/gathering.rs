@@ -2,6 +2,7 @@
 
 use super::bundle::{Series, Unit, UnitKind};
 use super::draft::{Router, mode_of};
+use super::part::BYTES_PER_KEY;
 use super::{Bundle, Sequenced};
 use crate::base::swarm::threshold;
 use crate::base::transit;
@@ -60,10 +61,10 @@ impl<'a> Scale<'a> {
         }
     }
 
-    /// Returns the weight that a command has beyond its arguments, or `None` if it may store so much that it must be able
-    /// to wait for eviction.
+    /// Returns the weight that a command has beyond its arguments, or `None` if it may store so much that it must be
+    /// able to wait for eviction.
     #[inline(always)]
-    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
+    fn extra_weight(&mut self, id: CommandId, args: Args<'_>, writes: bool) -> Option<usize> {
         let growth = &self.env.commands.get(id).growth;
         let copies_old_value = writes && self.is_saving;
         let weight = match self.dispatch.cost(id) {
@@ -76,7 +77,7 @@ impl<'a> Scale<'a> {
             return Some(weight);
         }
         let bytes_per_key = self.data.growth_allowance(self.env) / SEQUENCED_KEYS_PER_CLIENT;
-        let keys = self.data.expected_growth(self.env, *growth, &{ *args }) / bytes_per_key;
+        let keys = self.data.expected_growth(self.env, *growth, &args) / bytes_per_key;
         (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
     }
 }
@@ -105,7 +106,7 @@ impl Gatherer<'_> {
             && !draft.needs_slow_shard(self.env)
             && !draft.is_write_refused(summaries, Refusal::AllWrites);
         let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
-        Some(items + Scale::new(self.env, self.gates, self.dispatch, self.data).extra_weight(id, args, writes)?)
+        Some(items + Scale::new(self.env, self.gates, self.dispatch, self.data).extra_weight(id, *args, writes)?)
     }
 
     /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
@@ -127,7 +128,7 @@ impl Gatherer<'_> {
             && draft.is_free(summaries)
             && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
             // The bundle, the keys, the log and the stream may each copy the request.
-            && transit::may_allocate(4 * request_bytes)
+            && transit::may_allocate(4 * request_bytes + draft.keys().len() * BYTES_PER_KEY)
             && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), Demand::carried(request_bytes)).is_ok());
         is_admitted.then_some(weight)
     }
@@ -233,7 +234,7 @@ impl Shard {
             if !sequenced.admits_key(env, owner, hash, mode_of(traits)) {
                 break;
             }
-            let Some(extra_weight) = scale.extra_weight(id, &args, traits.may_propagate()) else { break };
+            let Some(extra_weight) = scale.extra_weight(id, args, traits.may_propagate()) else { break };
             *place = owner as u16;
             series.count += 1;
             series.bytes += args.request_bytes();

@@ -52,7 +52,9 @@ pub(super) struct Fragment {
     pub role: Role,
 }
 
-const _: () = assert!(size_of::<Fragment>() == 32 && size_of::<Piece>() == 32);
+/// The memory that each key takes in a part, beside its arguments and its reply.
+pub(super) const BYTES_PER_KEY: usize = size_of::<Fragment>() + size_of::<Piece>();
+const _: () = assert!(BYTES_PER_KEY == 64);
 
 impl Fragment {
     #[inline]

@@ -29,7 +29,7 @@ use crate::shard::{Env, Shard, ShardIo};
 
 /// Consecutive replies of a pipeline that were written together.
 #[derive(Default)]
-struct Series {
+struct Written {
     count: usize,
     /// The sum of their times, overflows and holds.
     total: Response,
@@ -105,20 +105,20 @@ impl Responder<'_> {
                 continue;
             }
             let count = if joiner.has_deferred_reads { 1 } else { unit.commands.end - command };
-            let mut series = Series::default();
+            let mut written = Written::default();
             let output = &mut client.output;
             let is_wanted = output.replies.answer_series(sequence, count, &mut output.ready, |out, max_count| {
-                series = self.write_series(bundle, command..command + max_count, joiner, out);
-                series.count
+                written = self.write_series(bundle, command..command + max_count, joiner, out);
+                written.count
             });
             if is_wanted {
-                output.overflow |= series.total.overflow;
+                output.overflow |= written.total.overflow;
             }
-            command += series.count;
-            nanoseconds += series.total.nanoseconds;
-            client.output.hold |= series.total.hold;
-            client.traffic.usage.add(series.total.nanoseconds);
-            self.report(client, bundle, command - 1, &series.last, series.is_observed);
+            command += written.count;
+            nanoseconds += written.total.nanoseconds;
+            client.output.hold |= written.total.hold;
+            client.traffic.usage.add(written.total.nanoseconds);
+            self.report(client, bundle, command - 1, &written.last, written.is_observed);
         }
         let yields = joiner.has_light_clients && unit.origin.heavy;
         client.output.replies.window.note_time(nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
@@ -126,29 +126,29 @@ impl Responder<'_> {
 
     /// Writes and counts the replies of pipelined commands. Stops after one that must be observed.
     #[inline(always)]
-    fn write_series(&mut self, bundle: &Bundle, commands: Range<usize>, joiner: &mut Joiner, out: &mut Out) -> Series {
+    fn write_series(&mut self, bundle: &Bundle, commands: Range<usize>, joiner: &mut Joiner, out: &mut Out) -> Written {
         let start = out.end();
-        let mut series = Series::default();
+        let mut written = Written::default();
         for entry in &bundle.entries[commands] {
             let response = joiner.join_pipelined(entry, Some(out));
             self.metrics.record(entry.id, &response);
-            series.count += 1;
-            series.total.nanoseconds += response.nanoseconds;
-            series.total.overflow |= response.overflow;
-            series.total.hold |= response.hold;
-            series.last = response;
+            written.count += 1;
+            written.total.nanoseconds += response.nanoseconds;
+            written.total.overflow |= response.overflow;
+            written.total.hold |= response.hold;
+            written.last = response;
             if self.metrics.charge_and_should_observe(response.nanoseconds) {
-                series.is_observed = true;
+                written.is_observed = true;
                 break;
             }
         }
         if out.is_incomplete() {
-            series.total.overflow = Overflow::Headroom;
+            written.total.overflow = Overflow::Headroom;
         }
-        if !series.total.overflow.is_some() {
-            out.debug_assert_values(start, series.count as i128..=series.count as i128);
+        if !written.total.overflow.is_some() {
+            out.debug_assert_values(start, written.count as i128..=written.count as i128);
         }
-        series
+        written
     }
 
     fn answer_multi_shard(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {

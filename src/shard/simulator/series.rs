@@ -8,8 +8,8 @@ use crate::base::clock;
 use crate::observe::commandlog::Kind;
 use crate::shard::limits::{BUNDLE_KEYS, FRAGMENTS_PER_STEP};
 
-/// Runs a pipeline of the first shard's client, on one shard and on two, and returns its replies. `@0` and `@1` stand for
-/// a key of each of two shards.
+/// Runs a pipeline of the first shard's client, on one shard and on two, and returns its replies. `@0` and `@1` stand
+/// for a key of each of two shards.
 fn run(pipeline: &str) -> String {
     let [alone, spread] = [1, 2].map(|shards| {
         let mut world = World::new(shards);

@@ -47,7 +47,7 @@ pub(in crate::shard) struct Batches {
     unread: StalledClients,
 }
 
-/// The most replies that have recently arrived in one tick. It falls by one with each tick that has fewer.
+/// The most replies that have recently arrived in one tick. It falls by one in each tick that receives fewer.
 #[derive(Default)]
 struct Crowd {
     size: usize,

@@ -55,8 +55,8 @@ impl Gates {
         self.cluster | self.any_rare()
     }
 
-    /// Returns whether a gate is on that can refuse, delay or observe a command with one key before it is routed, if its
-    /// client does not track. The others matter only to routing, or to the shard that runs the command.
+    /// Returns whether a gate is on that can refuse, delay or observe a one-key command before it is routed. `tracking`
+    /// concerns only tracking clients, `locks` only routing, and `memory_limit` only the shard that runs the command.
     #[inline(always)]
     pub(crate) fn concern_one_key_commands(&self) -> bool {
         self.cluster
