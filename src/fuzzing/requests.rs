@@ -3,7 +3,7 @@
 use super::input::{chunks, command, tagged};
 use super::{Entry, Seeds};
 use crate::resp::framing::Framer;
-use crate::resp::parser::{LARGE_MIN_BYTES, Limits, Parsed, Parser};
+use crate::resp::parser::{LARGE_MIN_BYTES, Limits, Parsed, Parser, WholeParser};
 use crate::resp::{OwnedArgs, reply, write_command};
 
 /// The size of chunks, then requests with [`padded`] arguments.
@@ -59,6 +59,18 @@ pub(super) fn parse(bytes: &[u8], chunk_size: u8, limits: &Limits) -> Vec<OwnedA
     commands
 }
 
+/// Returns the commands that a pipeline's lookahead takes.
+fn parse_ahead(bytes: &[u8], limits: &Limits) -> Vec<OwnedArgs> {
+    let mut parser = WholeParser::default();
+    let mut commands = Vec::new();
+    let mut at = 0;
+    while let Some(command) = parser.parse(bytes, at, limits) {
+        commands.push(parser.args(command, bytes).to_owned());
+        at = command.end();
+    }
+    commands
+}
+
 fn run_requests(input: &[u8]) -> Option<()> {
     let (&size, bytes) = input.split_first()?;
     let bytes = padded(bytes);
@@ -66,6 +78,9 @@ fn run_requests(input: &[u8]) -> Option<()> {
     let words = |command: &OwnedArgs| command.args().iter_from(0).map(<[u8]>::to_vec).collect::<Vec<_>>();
     let [whole, split] = [0, size].map(|size| parse(&bytes, size, &limits).iter().map(words).collect::<Vec<_>>());
     assert_eq!(whole, split);
+    if limits.authenticated {
+        assert!(whole.starts_with(&parse_ahead(&bytes, &limits).iter().map(words).collect::<Vec<_>>()));
+    }
     whole.first().map(drop)
 }
 
