@@ -30,11 +30,16 @@ fn clients_that_do_not_read_are_closed_before_the_container_is_full() {
     }
 }
 
-/// Starts a cache that is 2 MiB short of full, with about 23 MiB of headroom.
+/// Starts a cache that has about 23 MiB of headroom in a container of 128 MiB.
 fn full_cache(container: &Container) -> (Server, Conn) {
+    cache_of(container, 64)
+}
+
+/// Starts a cache that is 2 MiB short of full.
+fn cache_of(container: &Container, data_mib: u64) -> (Server, Conn) {
     let server = container.start(&["--shards", "2", "--shards-active", "2", "--maxmemory-policy", "allkeys-lru"]);
     let mut conn = server.conn();
-    (0..64).for_each(|key| _ = conn.ok(&format!("SETRANGE {key} {} x", MIB - 1)));
+    (0..data_mib).for_each(|key| _ = conn.ok(&format!("SETRANGE {key} {} x", MIB - 1)));
     conn.argv(&["SET", "k", &"v".repeat(10_000)]);
     let limit = info_number(&mut conn, "used_memory") + 2 * MIB;
     conn.ok(&format!("CONFIG SET maxmemory {limit}"));
@@ -150,6 +155,26 @@ fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, _) = full_cache(&container);
     send_side_by_side(&server, 12, &["EXISTS", &"v".repeat(8 * MIB as usize)]);
+}
+
+#[test]
+fn blocks_that_fit_alone_are_not_refused_while_others_wait_in_the_headroom() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let (server, mut conn) = cache_of(&container, 192);
+    conn.ok("CONFIG SET appendonly yes auto-aof-rewrite-percentage 0");
+    wait_until("the file is written", || server.log().contains("rewrite finished successfully"));
+    // With its copies, a block takes more than half of the 16 MiB of headroom.
+    let set = encode(&["SET", "k", &"v".repeat(10_000)]);
+    let block = &[encode(&["MULTI"]), set.repeat(300), encode(&["EXEC"])].concat();
+    let mut clients: Vec<Conn> = (0..32).map(|_| server.conn()).collect();
+    std::thread::scope(|scope| {
+        for client in &mut clients {
+            scope.spawn(move || {
+                client.send_raw(block).unwrap();
+                assert_eq!((0..302).map(|_| client.read().unwrap()).find(Reply::is_error), None);
+            });
+        }
+    });
 }
 
 #[test]

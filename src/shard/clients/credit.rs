@@ -57,6 +57,11 @@ impl Need {
         if let Need::Input { held_bytes, .. } = self { held_bytes } else { 0 }
     }
 
+    /// Returns whether a request has outgrown the input that its first credit allows.
+    fn is_long_request(self) -> bool {
+        self.held_bytes() >= threshold!(MIN_CREDIT_BYTES) / 2
+    }
+
     fn is_in_flight(self) -> bool {
         matches!(self, Need::DeferredRead | Need::Remote(_))
     }
@@ -164,7 +169,7 @@ impl CreditQueue {
         if !need.is_in_flight() && self.has_used_pass(client) {
             return false;
         }
-        if self.is_crowded && need.held_bytes() >= threshold!(MIN_CREDIT_BYTES) && !self.holds_pass(client.socket) {
+        if self.is_crowded && need.is_long_request() && !self.holds_pass(client.socket) {
             return false;
         }
         let overdraft = || self.holds_pass(client.socket).then(|| headroom.reserve_up_to(bytes));
@@ -196,12 +201,16 @@ impl CreditQueue {
             }
         }
         self.take_pass(env, pass, clients);
-        let held_bytes: usize = self.waiters.iter().map(|waiter| waiter.need.held_bytes()).sum();
-        self.is_crowded = headroom.is_tight() && held_bytes > headroom.half() / 2 / env.shared.active_shards();
+        self.note_held_bytes(env, headroom, self.waiters.iter().map(|waiter| waiter.need.held_bytes()).sum());
         self.resume_waiters(env, headroom, clients, io);
         self.claim_pass(env, pass);
         let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
         self.overdue_bytes = overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half());
+    }
+
+    /// Decides whether the queue is crowded, given the size of this shard's unfinished requests that need credit.
+    pub(super) fn note_held_bytes(&mut self, env: &Env, headroom: Headroom, bytes: usize) {
+        self.is_crowded = headroom.is_tight() && bytes > headroom.half() / 2 / env.shared.active_shards();
     }
 
     /// Renews this shard's claim, and returns whether its first waiter is the node's oldest.
@@ -324,8 +333,8 @@ impl ClientMemory {
 
     /// Queues a client for credit. The caller must keep it from doing the work meanwhile.
     pub(in crate::shard) fn await_credit(&mut self, env: &Env, socket: SocketId, need: Need, bytes: usize) {
-        // A reply's buffer passes through many sizes as it grows. A request's mostly becomes data.
-        if !matches!(need, Need::Input { .. }) {
+        // The buffer of a reply or of a long request passes through many sizes as it grows. A value's becomes data.
+        if !matches!(need, Need::Input { .. }) || need.is_long_request() {
             resident::note_shortage();
         }
         self.queue_for(need).waiters.push_back(Waiter { socket, need, bytes, since_ms: env.now.steady_ms });

@@ -34,7 +34,7 @@ impl Shard {
             connection.client.output.written_bytes += data.len();
             shard.receive(io, connection, data);
         });
-        self.client_memory.check_intake(&mut self.clients, io);
+        self.client_memory.check_intake(&self.env, &mut self.clients, io);
     }
 
     /// Handles part of a large value that was received directly into its final buffer.

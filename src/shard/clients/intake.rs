@@ -121,20 +121,24 @@ impl ClientMemory {
     }
 
     #[cold]
-    fn limit_intake(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+    fn limit_intake(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
         self.limits_intake = true;
+        let mut held_bytes = 0;
         for connection in clients.iter_mut() {
+            held_bytes += connection.input.len() + connection.client.block.queued_bytes();
             connection.free_idle_buffers();
             set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
         }
+        // None of them waits yet, and each would get the credit to double.
+        self.requests.note_held_bytes(env, self.headroom, held_bytes);
     }
 
     /// Starts the limit if the headroom is tight. This runs within a tick too, because epoll reads a thousand sockets
     /// in one. Housekeeping ends the limit.
     #[inline]
-    pub(super) fn check_intake(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+    pub(super) fn check_intake(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
         if self.is_tight() && !self.limits_intake {
-            self.limit_intake(clients, io);
+            self.limit_intake(env, clients, io);
         }
     }
 }

@@ -205,7 +205,7 @@ impl Shard {
         self.clients.end_flush(to_flush);
         if self.client_memory.is_tight() {
             self.trim_spare_buffers();
-            self.client_memory.check_intake(&mut self.clients, io);
+            self.client_memory.check_intake(&self.env, &mut self.clients, io);
         }
         self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
         self.client_memory.enforce_limits(&self.env);

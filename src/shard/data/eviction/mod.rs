@@ -291,7 +291,7 @@ impl<'a> Evictor<'a> {
     #[inline]
     pub(crate) fn can_copy(&self, flags: Flags, bytes: usize, copied_bytes: usize) -> bool {
         let logged_bytes = if self.data.log().is_on() { 2 * bytes } else { 0 };
-        !flags.has(Flags::DENYOOM) || transit::may_allocate(copied_bytes + logged_bytes)
+        !flags.has(Flags::DENYOOM) || transit::may_copy_write(copied_bytes, logged_bytes)
     }
 
     #[cold]
