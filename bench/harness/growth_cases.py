@@ -40,7 +40,7 @@ class Subject:
 WHOLE_VALUE_WRITES = "bf.loadchunk cluster|flushslot flushall flushdb migrate pfdebug restore restore-asking trimslots"
 
 # The costs that README.md explains, as a pattern for "subject: case (way)".
-KNOWN_GROWTH = r"JSON members: json.mset|bytes: rename K K2;setbit.*\(script"
+KNOWN_GROWTH = r"JSON members: json.mset"
 
 ANY_KEY = """
     expire K 9999;persist K | rename K K2;renamenx K2 K | rename K {a};rename {a} K | set K v nx | memory usage K

@@ -4,9 +4,12 @@
 //! not copy a large value. The next write to the key pays for what it has to copy ([`UndoCost`]). Most small
 //! writes to large values need no image: see `undo_log.rs`.
 
+use bytes::Bytes;
+
 use super::entry::Entry;
-use super::{Held, KeyHash, Keyspace, StrRef, ValueRef};
+use super::{Held, KeyHash, Keyspace, NewStr, StrRef, ValueRef};
 use crate::types::retired;
+use crate::types::value::Value;
 
 /// Length from which a string is too expensive to copy for a single write.
 const LONG_STRING_BYTES: usize = 256 << 10;
@@ -36,15 +39,34 @@ impl BeforeImage {
     }
 
     pub(crate) fn has_long_string(&self) -> bool {
-        let value = self.entry.as_ref().map(Entry::value);
-        matches!(value, Some(Held::Warm(ValueRef::Str(StrRef::Shared(text)))) if text.len() >= LONG_STRING_BYTES)
+        self.entry.as_ref().and_then(sharable_string).is_some_and(|text| text.len() >= LONG_STRING_BYTES)
+    }
+
+    pub(super) fn shares(&self, text: &Bytes) -> bool {
+        self.entry.as_ref().and_then(sharable_string).is_some_and(|own| std::ptr::eq::<[u8]>(&**own, &**text))
+    }
+
+    pub(super) fn release_string(&mut self) {
+        self.entry.iter_mut().for_each(Entry::unshare);
+    }
+
+    /// Reverses [`BeforeImage::release_string`].
+    pub(super) fn share_string_of(&mut self, holder: &mut Entry) {
+        let (Some(entry), Ok(Value::Str(text))) = (&mut self.entry, holder.shared_value()) else {
+            unreachable!("a released string stays in memory")
+        };
+        entry.assign(NewStr::Text(text), entry.expire_at_ms());
     }
 }
 
 impl Drop for BeforeImage {
     fn drop(&mut self) {
-        self.entry.iter_mut().for_each(Entry::unshare);
+        self.release_string();
     }
+}
+
+fn sharable_string(entry: &Entry) -> Option<&Bytes> {
+    if let Held::Warm(ValueRef::Str(StrRef::Shared(text))) = entry.value() { Some(text) } else { None }
 }
 
 fn has_due(entry: &Entry, now_ms: u64) -> bool {
@@ -88,11 +110,13 @@ impl Keyspace {
         (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
     }
 
-    /// Returns whether a write in place would have to copy a long string, because a before-image or a reply shares it.
+    /// Returns a key's string if a write in place would have to copy it, because a before-image or a reply shares it.
+    pub(super) fn shared_string(&self, db: usize, hash: KeyHash, key: &[u8]) -> Option<&Bytes> {
+        sharable_string(self.tables[db].entry(self.tables[db].find(hash, key)?)).filter(|text| !text.is_unique())
+    }
+
     pub(crate) fn shares_long_string(&self, db: usize, hash: KeyHash, key: &[u8]) -> bool {
-        let value = self.tables[db].find(hash, key).map(|place| self.tables[db].entry(place).value());
-        let Some(Held::Warm(ValueRef::Str(StrRef::Shared(text)))) = value else { return false };
-        text.len() >= LONG_STRING_BYTES && !text.is_unique()
+        self.shared_string(db, hash, key).is_some_and(|text| text.len() >= LONG_STRING_BYTES)
     }
 
     /// Restores a key from its before-image, without recording a change or an event.
@@ -103,7 +127,7 @@ impl Keyspace {
             self.remove(db, place, hash).unshare();
         }
         if let Some(mut entry) = entry {
-            if let Held::Warm(ValueRef::Str(StrRef::Shared(text))) = entry.value() {
+            if let Some(text) = sharable_string(&entry) {
                 retired::revive(text);
             }
             if self.compressor.is_on {

@@ -1,12 +1,12 @@
-//! The old state of the parts of large values that a script changes, for its rollback.
+//! What a script saves for its rollback: before-images of keys, and the old state of parts of large values.
 //!
 //! A [before-image](super::undo) makes the next write copy the nodes that it touches, or a whole string. Saving only
 //! the affected elements lets the write happen in place. `commands/undo/` knows which elements a command may change.
 //!
 //! Invariants
 //! - A command whose parts are saved neither removes the key nor changes its encoding. Any other takes a before-image.
-//! - No part of a key is saved after its before-image, so a rollback restores the images first.
-//! - The log holds at most [`MAX_UNDO_BYTES`].
+//! - A rollback undoes images and parts in the reverse order of their saving.
+//! - The parts take at most [`MAX_UNDO_BYTES`].
 //! - A value whose parts are saved stays in memory, so a rollback does not depend on the SSD tier.
 
 use std::cell::RefCell;
@@ -15,7 +15,7 @@ use std::ops::Range;
 use hashbrown::HashMap;
 
 use super::entry::Entry;
-use super::{KeyHash, Keyspace};
+use super::{BeforeImage, KeyHash, Keyspace};
 use crate::types::Object;
 use crate::types::bloom::Bloom;
 use crate::types::hash::Hash;
@@ -65,6 +65,8 @@ enum Part {
         items: u64,
         unset: Text,
     },
+    /// The key's string is the one that this member of [`UndoLog::images`] has let go of.
+    StringOfImage(usize),
 }
 
 struct Step {
@@ -77,6 +79,8 @@ struct Step {
 pub(crate) struct UndoLog {
     steps: Vec<Step>,
     bytes: Vec<u8>,
+    /// Each with the number of steps that precede it.
+    images: Vec<(usize, BeforeImage)>,
     /// This log's members of [`PINNED`].
     pinned: Vec<u64>,
 }
@@ -107,8 +111,34 @@ impl UndoLog {
         is_saved
     }
 
+    pub(crate) fn save_image(&mut self, image: BeforeImage) {
+        self.images.push((self.steps.len(), image));
+    }
+
+    pub(crate) fn has_long_string(&self) -> bool {
+        self.images.iter().any(|(_, image)| image.has_long_string())
+    }
+
+    /// Makes the before-image that shares a key's string let go of it, so that an edit need not copy it. If this
+    /// returns true, the key's further changes must be saved again, because a rollback takes the string from there.
+    pub(crate) fn release_string(&mut self, space: &Keyspace, db: usize, hash: KeyHash, key: &[u8]) -> bool {
+        let Some(text) = space.shared_string(db, hash, key) else { return false };
+        let Some(at) = self.images.iter().rposition(|(_, image)| image.shares(text)) else { return false };
+        let is_saved = self.save(db, hash, |saver| saver.push(Part::StringOfImage(at)));
+        if is_saved {
+            self.images[at].1.release_string();
+        }
+        is_saved
+    }
+
+    #[inline]
+    pub(crate) fn take_images(&mut self) -> impl Iterator<Item = BeforeImage> {
+        self.images.drain(..).map(|(_, image)| image)
+    }
+
     #[inline]
     pub(crate) fn clear(&mut self) {
+        self.images.clear();
         self.steps.clear();
         self.bytes.clear();
         for hash in self.pinned.drain(..) {
@@ -119,18 +149,24 @@ impl UndoLog {
         }
     }
 
-    /// Returns the slot of the key whose part was saved last.
+    /// Returns the slot of the key whose image or part was saved last.
     pub(crate) fn last_slot(&self) -> Option<u16> {
-        self.steps.last().map(|step| step.hash.slot)
+        match self.images.last() {
+            Some((steps, image)) if *steps == self.steps.len() => Some(image.slot()),
+            _ => self.steps.last().map(|step| step.hash.slot),
+        }
     }
 
-    /// Restores the part that was saved last, without recording a change or an event. `space` has its key.
+    /// Restores what was saved last, without recording a change or an event. `space` has its key.
     pub(crate) fn undo_last(&mut self, space: &mut Keyspace) {
+        if let Some((_, image)) = self.images.pop_if(|(steps, _)| *steps == self.steps.len()) {
+            return space.restore(image);
+        }
         let Some(Step { db, hash, part }) = self.steps.pop() else { return };
         let Some(place) = space.tables[db].find_hash(&space.hasher, hash) else { return };
         // Taking the entry out keeps a snapshot and the table's records of expiries right.
         let mut entry = space.remove(db, place, hash);
-        part.restore(&mut entry, &self.bytes);
+        part.restore(&mut entry, &self.bytes, &mut self.images);
         if space.compressor.is_on {
             space.compressor.schedule(&mut entry, db, hash);
         }
@@ -139,8 +175,9 @@ impl UndoLog {
 }
 
 impl Part {
-    fn restore(self, entry: &mut Entry, bytes: &[u8]) {
+    fn restore(self, entry: &mut Entry, bytes: &[u8], images: &mut [(usize, BeforeImage)]) {
         match (self, entry.object_mut()) {
+            (Part::StringOfImage(at), _) => images[at].1.share_string_of(entry),
             (Part::Expiry(at_ms), _) => entry.set_expire_at_ms(at_ms),
             (Part::Substring { at, text, string_len }, _) => {
                 let Some(string) = entry.bytes_mut(0) else { unreachable!("a string with saved parts is spilled") };

@@ -2,7 +2,7 @@
 //! compares their replies with Redis's, and `tests/atomicity` checks atomicity under load.
 
 use crate::common::conn::encode;
-use crate::common::{Conn, Reply, Server, info_field, info_number, shard_number, shard_of, wait_until};
+use crate::common::{Conn, Reply, Rng, Server, info_field, info_number, seed, shard_number, shard_of, wait_until};
 
 const ENDLESS: &str = "while true do end";
 
@@ -125,18 +125,67 @@ fn a_script_needs_the_whole_node_only_to_avoid_copies_of_long_strings() {
         ("redis.call('rename', 'a', 'b') redis.call('getex', 'b', 'ex', 99) redis.call('move', 'b', 1)", 0),
         ("redis.call('setnx', 'a', 'v') redis.call('append', 'a', 'y') redis.call('del', 'a')", 0),
         ("redis.call('set', 'a', 'v') redis.call('setrange', 'a', 1e6, 'y') redis.call('append', 'a', 'y')", 0),
+        ("redis.call('set', 'a', 'v', 'nx') redis.call('setbit', 'a', 0, 1) redis.call('del', 'a')", 0),
+        ("redis.call('setrange', 'a', 0, ('y'):rep(3e5)) redis.call('del', 'a')", 1),
         ("redis.call('rename', 'a', 'b') redis.call('append', 'b', 'z')", 1),
     ] {
         conn.cmd("SETRANGE a 1000000 x");
         assert!(conn.argv(&["EVAL", script, "2", "a", "b"]).is_nil(), "{script}");
         assert_eq!(info_number(&mut conn, "scripts_restarted"), restarts, "{script}");
     }
-    assert_eq!(conn.cmd("GETRANGE b 1000000 -1").text(), "xyz");
+    assert_eq!(conn.cmd("GETRANGE b 1000000 -1").text(), "xz");
 
     // It does not keep several long strings for a rollback.
     conn.cmd("SETRANGE a 1000000 x");
     assert_eq!(conn.argv(&["EVAL", "return redis.call('del', 'a', 'b')", "2", "a", "b"]).int(), 2);
     assert_eq!(info_number(&mut conn, "scripts_restarted"), 2);
+}
+
+#[test]
+fn a_string_that_is_moved_and_edited_at_random_is_rolled_back() {
+    // DBSIZE needs the whole node, so the script is rolled back and runs again.
+    const SCRIPT: &str =
+        "for _, line in ipairs(ARGV) do redis.pcall(unpack(cjson.decode(line))) end redis.call('dbsize')";
+    const STEPS: [&str; 14] = [
+        "rename K K",
+        "renamenx K K",
+        "move K 0",
+        "move K 1",
+        "select 0",
+        "select 1",
+        "set K v nx",
+        "setbit K # 1",
+        "append K #",
+        "setrange K # #",
+        "setbit K x 1",
+        "expireat K 9#0000000",
+        "persist K",
+        "del K",
+    ];
+    let (server, model) = (node(4), node(1));
+    let (mut conn, mut expected) = (server.conn(), model.conn());
+    let mut rng = Rng::new(seed());
+    let restarts = info_number(&mut conn, "scripts_restarted");
+    for _ in 0..300 {
+        let mut step = || -> Vec<String> {
+            let words = rng.pick(&STEPS).split(' ');
+            words
+                .map(|word| word.replace('K', rng.pick(&["a", "b", "c"])).replace('#', &rng.below(9999).to_string()))
+                .collect()
+        };
+        let steps: Vec<_> = (0..20).map(|_| step()).collect();
+        for conn in [&mut conn, &mut expected] {
+            for line in ["SELECT 0", "FLUSHALL", "SETRANGE a 20000 x", "SETRANGE b 30000 y", "EXPIREAT b 99999999999"] {
+                conn.ok(line);
+            }
+        }
+        let lines: Vec<_> = steps.iter().map(|words| format!("{words:?}")).collect();
+        let script = ["EVAL", SCRIPT, "0"].into_iter().chain(lines.iter().map(String::as_str));
+        assert!(conn.argv(&script.collect::<Vec<_>>()).is_nil());
+        steps.iter().for_each(|words| drop(expected.cmd(&words.join(" "))));
+        assert_eq!(conn.cmd("DEBUG DIGEST"), expected.cmd("DEBUG DIGEST"), "{steps:?}");
+    }
+    assert!(info_number(&mut conn, "scripts_restarted") >= restarts + 300);
 }
 
 #[test]

@@ -250,24 +250,28 @@ impl KeyClaims<'_> {
         let space = self.data.keyspace_with(hash.slot);
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;
+        let edits_string = write.is_some_and(PlannedWrite::edits_string);
+        if edits_string && known.has_image && footprint.undo.release_string(space, db, hash, key) {
+            known.has_image = false;
+        }
         if !known.has_image
             && let Some(write) = write
             && let Some((value, expiry)) = space.unexpired_value(db, hash, key, footprint.now_ms)
             && (most > UndoCost::Small || !matches!(value, Held::Warm(ValueRef::Object(_))))
-            && footprint.parts.save(db, hash, |saver| write.save_parts(value, expiry, saver))
+            && footprint.undo.save(db, hash, |saver| write.save_parts(value, expiry, saver))
         {
             return Ok(());
         }
         if !known.has_image && (write.is_some() || space.has_due(db, hash, key, footprint.now_ms)) {
             let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
             // An image keeps a replaced string in memory, so a script that rewrites many would double them all.
-            if image.has_long_string() && footprint.images.iter().any(|earlier| earlier.has_long_string()) {
+            if image.has_long_string() && footprint.undo.has_long_string() {
                 return self.claim_whole_node(footprint);
             }
             known.has_image = true;
-            footprint.images.push(image);
+            footprint.undo.save_image(image);
         }
-        if write.is_some_and(PlannedWrite::edits_string) && space.shares_long_string(db, hash, key) {
+        if edits_string && space.shares_long_string(db, hash, key) {
             return self.claim_whole_node(footprint);
         }
         Ok(())

@@ -17,7 +17,7 @@ use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
 use crate::base::swarm::{rare_path, threshold};
 use crate::journal::log::LogBlock;
-use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoLog};
+use crate::keyspace::{Changes, Hasher, KeyHash, UndoLog};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::session::hold::{Hold, UnloggedWrite};
@@ -102,8 +102,7 @@ pub(super) struct Footprint {
     fetches: Vec<usize>,
     pub loans: Loans,
 
-    images: Vec<BeforeImage>,
-    parts: UndoLog,
+    undo: UndoLog,
     deferred_effects: Vec<Effect>,
     deferred_bytes: usize,
 }
@@ -147,11 +146,8 @@ impl Footprint {
     pub(super) fn roll_back(&mut self, data: &mut Data) {
         rare_path!("a script is rolled back");
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
-        for image in self.images.drain(..) {
-            data.keyspace_with(image.slot()).restore(image);
-        }
-        while let Some(slot) = self.parts.last_slot() {
-            self.parts.undo_last(data.keyspace_with(slot));
+        while let Some(slot) = self.undo.last_slot() {
+            self.undo.undo_last(data.keyspace_with(slot));
         }
         self.log = LogBlock::default();
         self.deferred_effects = Vec::new();
@@ -293,7 +289,7 @@ impl Scripts {
             footprint.keys.clear();
             footprint.undeclared.clear();
             footprint.databases.clear();
-            footprint.parts.clear();
+            footprint.undo.clear();
             footprint.unlocked.clear();
             footprint.deferred_effects.shrink_to(MAX_REUSED_EFFECTS);
             footprint.deferred_bytes = 0;
@@ -462,7 +458,7 @@ impl Shard {
             self.data.log_mut().enter_block(log);
         }
         footprint.unlogged = None;
-        for image in footprint.images.drain(..) {
+        for image in footprint.undo.take_images() {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
         if !footprint.deferred_effects.is_empty() {
