@@ -30,6 +30,8 @@ const SATURATION_THRESHOLD: f64 = 0.03;
 const MAX_PIPELINE_DEPTH: f64 = 1000.0;
 /// The CPU usage, in CPUs, below which the metrics are too erratic to indicate a new load.
 const IDLE_CPU_THRESHOLD: f64 = 0.1;
+/// A longer run-queue wait beside an idle CPU, in CPUs, means that the kernel has put two busy threads on one CPU.
+const MAX_TOLERATED_WAIT: f64 = 0.3;
 
 /// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
@@ -129,9 +131,21 @@ impl Load {
         let (a, b) = (&self.total, &other.total);
         // Add 4 so that a few extra connections, such as a monitor or an operator, make no difference.
         is_near(a.clients + 4.0, b.clients + 4.0)
-            && is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
+            && self.has_depth_of(other)
             // The square roots widen the tolerance, because the cost per command varies with machine speed.
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
+    }
+
+    /// Returns whether two loads have a similar pipeline depth and number of keys per command. Only the clients decide
+    /// these, however slow the node becomes.
+    pub(super) fn has_pipelines_of(&self, other: &Load) -> bool {
+        let (a, b) = (&self.total, &other.total);
+        self.has_depth_of(other) && is_near(a.routed_keys() * b.commands, b.routed_keys() * a.commands)
+    }
+
+    fn has_depth_of(&self, other: &Load) -> bool {
+        let (a, b) = (&self.total, &other.total);
+        is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
     }
 
     fn is_like(&self, other: &Load) -> bool {
@@ -191,7 +205,16 @@ impl Load {
 
     /// Returns the number of CPUs that no other thread wants.
     pub(super) fn free_processors(&self) -> f64 {
-        self.processors.unwrap_or(self.active as f64) - self.total.waited
+        let tolerated = self.wait_beside_idle_cpu();
+        self.processors.unwrap_or(self.active as f64) + tolerated - (self.total.waited - tolerated)
+    }
+
+    /// Returns the run-queue wait that is no sign of a shortage, because there is twice as much idle time beyond the shards'
+    /// own CPUs. The threads that cause it are bound to those CPUs, which still count as whole ones.
+    pub(super) fn wait_beside_idle_cpu(&self) -> f64 {
+        let beyond = self.processors.map_or(0.0, |all| all + self.total.waited - self.active as f64);
+        let wait = self.total.waited.min(MAX_TOLERATED_WAIT);
+        if beyond >= 2.0 * wait { wait } else { 0.0 }
     }
 
     pub(super) fn is_settled(&self) -> bool {

@@ -118,8 +118,8 @@ impl CountChooser {
         allowed: RangeInclusive<usize>,
     ) -> (usize, Reason) {
         let (min_shards, max_shards) = allowed.into_inner();
-        // Growth cannot be reverted to a count that is no longer allowed.
-        self.baseline.take_if(|baseline| baseline.active < min_shards);
+        // Growth cannot be reverted to a count that is no longer allowed, or be judged by other requests.
+        self.baseline.take_if(|baseline| baseline.active < min_shards || !baseline.has_pipelines_of(load));
         self.history.retain(|earlier| earlier.has_shape_of(load));
         if !load.is_settled() && (self.settled.take().is_some() || load.follows_step) {
             self.history.clear();
@@ -160,8 +160,8 @@ impl CountChooser {
         }
         let room = |free: f64| load.processors.map_or(active, |all| (all + 1.0 - free) as usize).clamp(1, max_shards);
         let kept = room(FREE_TO_KEEP);
-        let max_shards =
-            if self.may_share_cpus(load, max_shards) { max_shards } else { room(FREE_TO_TAKE).max(active) };
+        let taken = room(FREE_TO_TAKE - load.wait_beside_idle_cpu()).max(active);
+        let max_shards = if self.may_share_cpus(load, max_shards) { max_shards } else { taken };
         let (aim, reason) = match self.settled {
             None => self.search(load, hot, max_shards),
             Some(_) => (self.revise(load, hot, now_ms, max_shards), Reason::Queueing),
@@ -241,7 +241,7 @@ impl CountChooser {
     /// the previous count. Clients must also be queueing, because a load whose demand is met cannot gain throughput.
     ///
     /// More shards can slow the commands down, which looks like a slower machine or like other traffic. So unlike the
-    /// curves, this check neither normalises the machine's speed nor requires similar traffic.
+    /// curves, this check neither normalises the machine's speed nor requires a similar cost per command.
     fn count_before_failed_growth(&self, load: &Load, target: usize) -> Option<usize> {
         let (baseline, total) = (self.baseline.filter(|baseline| baseline.active < load.active)?, &load.total);
         let growth = load.active as f64 / baseline.active as f64;

@@ -102,7 +102,7 @@ impl Machine {
             read_write: 8.0,
             wake_up: 7.0,
             batch: 1.0,
-            hop: 0.1,
+            hop: 0.25,
             client: 15.0,
             turn: 500.0,
             command_slowdown: 1.0,

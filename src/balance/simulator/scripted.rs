@@ -4,13 +4,16 @@ use super::*;
 
 /// Runs a three-shard node on synthetic samples. Returns the final map and all decisions.
 fn run_scenario(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
-    let (mut node, mut decisions) = (Node::new(3, 0), Vec::new());
+    run_scenario_on(3, seconds, |second, active| Sample { processors: Some(3.0), ..sample(second, active) })
+}
+
+fn run_scenario_on(shards: usize, seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
+    let (mut node, mut decisions) = (Node::new(shards, 0), Vec::new());
     while node.now_ms < seconds * 1000 {
         node.now_ms += ROUND_MS;
         let Node { now_ms, active, .. } = node;
-        let sample =
-            Sample { now_ms, elapsed_ms: ROUND_MS, active, processors: Some(3.0), ..sample(now_ms / 1000, active) };
-        if let Some(decision) = node.balancer.decide(&sample, &node.map, 1..=3) {
+        let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, ..sample(now_ms / 1000, active) };
+        if let Some(decision) = node.balancer.decide(&sample, &node.map, 1..=shards) {
             decisions.push(decision.clone());
             node.carry_out(decision);
         }
@@ -93,6 +96,30 @@ fn a_throughput_collapse_after_adding_shards_blocks_further_growth() {
         });
         assert_eq!(map, SlotMap::even_over(1, 3));
         assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 3);
+    }
+}
+
+#[test]
+fn growth_is_not_judged_by_the_rate_of_other_requests() {
+    let (_, decisions) = run_scenario(20, |second, active| {
+        let keys = if second == 0 { 1.0 } else { 10.0 };
+        let mut sample = saturated_sample(290e3 * active as f64 / keys, 3e-6 * keys, active);
+        sample.total.keys = keys * sample.total.commands;
+        sample
+    });
+    assert_eq!(decisions.iter().map(|decision| decision.active).collect::<Vec<_>>(), [3]);
+}
+
+/// Local clients take the same share of each of two CPUs.
+#[test]
+fn a_mostly_idle_cpu_is_taken_although_the_first_shard_shares_its_own() {
+    for (share, changes) in [(0.25, 1), (0.5, 0)] {
+        let (_, decisions) = run_scenario_on(2, 60, |_, active| {
+            let mut sample = saturated_sample(29e3 * active as f64 * (1.0 - share), 33e-6, active);
+            (sample.total.busy, sample.total.waited) = (active as f64 * (1.0 - share), active as f64 * share);
+            Sample { processors: Some(2.0 * (1.0 - share)), ..sample }
+        });
+        assert_eq!(decisions.len(), changes);
     }
 }
 
