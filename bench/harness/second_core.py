@@ -32,6 +32,8 @@ WARM_UP_SHARE = 1 / 2
 CACHED_SHARE = 1 / 2
 IDLE, ACTIVE = "idle %", "active shards"
 ONE, TWO, DEFAULT, PROCESSES = "one shard", "two shards", "default", "two processes"
+# One shard under the generators of the default server, which are on both CPUs.
+ONE_SHARING = "one shard beside a generator"
 
 
 @dataclass(frozen=True)
@@ -147,6 +149,8 @@ class Arena:
         for layout in layouts:
             if layout == ONE:
                 contender = Contender((alone, second))
+            elif layout == ONE_SHARING:
+                contender = Contender((alone, first), (alone, second))
             elif layout == PROCESSES:
                 contender = Contender((alone, second), (self.start(single, [second]), first))
             else:
@@ -204,7 +208,7 @@ def compare_shards(title: str, build: Program, options: Options, results: Result
     row[IDLE] = f"{median(series(two, IDLE)):.0f}"
     if default := results.get(DEFAULT):
         row["default: active shards"] = f"{default[0][ACTIVE]:.0f}"
-        row["rate to the better count"] = ratio(default, fastest(one, two), RATE)
+        row["rate to the better count"] = ratio(default, fastest(results[ONE_SHARING], two), RATE)
     return row
 
 
@@ -216,6 +220,7 @@ def gains(options: Options, strings: int) -> Iterator[Row]:
     with ExitStack() as stack:
         arena = Arena(options, strings, stack)
         optional = [layout for layout in (PROCESSES, DEFAULT) if not skips(options, layout)]
+        optional += [ONE_SHARING] if DEFAULT in optional else []
         for build in options.builds:
             arena.add(Setup(build), ONE, TWO, *optional)
         peers = [peer for peer in options.peers if not skips(options, peer.name)]
