@@ -198,13 +198,6 @@ impl Headroom {
         self.shortage(bytes) <= self.overdraft_bytes + self.overdraft_bytes / 2
     }
 
-    /// Returns whether credit can have admitted work that allocates `bytes`, of which `transit_bytes` do not become data.
-    /// Waiting requests may hold the whole headroom meanwhile, and free none of it before this work is done.
-    fn has_admitted(self, bytes: usize, transit_bytes: usize) -> bool {
-        let is_fatal_after = Headroom { used_bytes: self.used_bytes + transit_bytes, ..self }.is_fatal();
-        self.admits_value(bytes) || bytes <= self.half() && !self.is_fatal() || bytes <= self.bytes && !is_fatal_after
-    }
-
     pub(crate) fn with_overdraft(self) -> usize {
         self.bytes + self.overdraft_bytes
     }
@@ -252,35 +245,51 @@ pub(crate) fn may_queue(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || allows(Headroom::now())
 }
 
+/// The memory that a command or block is about to allocate.
+#[derive(Clone, Copy)]
+pub(crate) struct Work {
+    pub bytes: usize,
+    /// The part of `bytes` that takes headroom. The rest becomes data.
+    pub transit_bytes: usize,
+    /// An estimate of the many small allocations besides, for which a container must have room too.
+    pub overhead_bytes: usize,
+}
+
+impl Work {
+    #[inline]
+    fn buffer(bytes: usize) -> Work {
+        Work { bytes, transit_bytes: bytes, overhead_bytes: 0 }
+    }
+}
+
 /// Returns whether a command may allocate `bytes` at once without endangering the node.
 #[inline]
 pub(crate) fn may_allocate(bytes: usize) -> bool {
-    (bytes <= SMALL_BYTES || has_room_for(bytes, bytes)) && !swarm::refuses_memory()
+    may_allocate_for(Work::buffer(bytes))
 }
 
-/// Returns whether a write that has arrived may copy `stored_bytes` into keys, and `logged_bytes` into the log and the stream.
 #[inline]
-pub(crate) fn may_copy_write(stored_bytes: usize, logged_bytes: usize) -> bool {
-    let bytes = stored_bytes + logged_bytes;
-    (bytes <= SMALL_BYTES || has_room_for(bytes, logged_bytes)) && !swarm::refuses_memory()
+pub(crate) fn may_allocate_for(work: Work) -> bool {
+    (work.bytes <= SMALL_BYTES || has_room_for(work)) && !swarm::refuses_memory()
 }
 
 /// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
 /// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
     let is_checked = bytes > SMALL_BYTES || bytes > SMALL_BYTES / SMALL_SHARE_DIVISOR && Headroom::now().is_fatal();
-    (!is_checked || has_room_for(bytes, bytes)) && !swarm::refuses_memory()
+    (!is_checked || has_room_for(Work::buffer(bytes))) && !swarm::refuses_memory()
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.
 #[cold]
-fn has_room_for(bytes: usize, transit_bytes: usize) -> bool {
+fn has_room_for(Work { bytes, transit_bytes, overhead_bytes }: Work) -> bool {
     let headroom = Headroom::now();
     let Some(limit) = cgroup::memory_limit() else { return headroom.shortage(bytes) == 0 };
     // Work that credit has admitted must be able to finish. Anything larger leaves a reserve for the other shards.
-    let is_admitted = headroom.has_admitted(bytes, transit_bytes);
+    let is_admitted = headroom.admits_value(bytes) || transit_bytes <= headroom.half() && !headroom.is_fatal();
     let reserve = if is_admitted { Margin::now().measured_kernel_bytes } else { margin::FIXED_BYTES };
-    let fits = |taken: usize| taken + reserve + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
+    let fits =
+        |taken: usize| taken + reserve.max(overhead_bytes) + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
     let fits_resident = || fits(Meter::open().and_then(|meter| meter.read()).map_or(0, |now| now.anonymous_bytes));
     let fits_after_release = || {
         memory::release();
@@ -313,16 +322,6 @@ mod tests {
         assert_eq!([0, 384, 600].map(|data| at(data, 0).bytes >> 20), [424, 40, 32]);
         let states = [40, 41, 49].map(|transit| (at(384, transit).is_exhausted(), at(384, transit).is_critical()));
         assert_eq!(states, [(false, false), (true, false), (true, true)]);
-    }
-
-    #[test]
-    fn a_write_that_fits_alone_may_finish_beside_waiting_requests() {
-        let at = |transit: usize| Headroom::of(Margin::of(256 << 20, 0), 192 << 20, transit << 20);
-        assert_eq!(
-            [0, 22, 26, 27].map(|transit| at(transit).has_admitted(9 << 20, 6 << 20)),
-            [true, true, true, false]
-        );
-        assert!(!at(22).has_admitted(17 << 20, 0));
     }
 
     #[test]

@@ -157,7 +157,10 @@ fn clients() -> Table {
         .row(
             "unfinished requests that wait for credit",
             "a quarter of the headroom",
-            "Long commands and blocks are received one at a time, so a slow sender delays the others.",
+            format!(
+                "Commands and blocks above {} are received one at a time, so a slow sender delays the others.",
+                bytes(shard::MIN_CREDIT_BYTES / 2)
+            ),
         )
         .row(
             "time that a large incoming value waits for memory",

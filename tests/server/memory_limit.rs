@@ -178,6 +178,21 @@ fn blocks_that_fit_alone_are_not_refused_while_others_wait_in_the_headroom() {
 }
 
 #[test]
+fn a_block_is_refused_if_its_many_small_commands_would_fill_the_container() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let (_server, mut conn) = cache_of(&container, 205);
+    // Its arguments take less than half of the headroom.
+    const COMMANDS: usize = 100_000;
+    conn.ok("MULTI");
+    for _ in 0..COMMANDS / 1000 {
+        conn.send_raw(&encode(&["INCR", "n"]).repeat(1000)).unwrap();
+        (0..1000).for_each(|_| assert_eq!(conn.read().unwrap().text(), "QUEUED"));
+    }
+    assert!(conn.cmd("EXEC").text().contains("OOM"));
+    assert_eq!(conn.cmd("EXISTS n").int(), 0);
+}
+
+#[test]
 fn values_wait_for_the_headroom_that_paused_writes_hold() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = full_cache(&container);

@@ -57,7 +57,7 @@ impl Need {
         if let Need::Input { held_bytes, .. } = self { held_bytes } else { 0 }
     }
 
-    /// Returns whether a request has outgrown the input that its first credit allows.
+    /// Returns whether a request has outgrown its first credit, half of which is for input.
     fn is_long_request(self) -> bool {
         self.held_bytes() >= threshold!(MIN_CREDIT_BYTES) / 2
     }
@@ -140,8 +140,8 @@ pub(super) struct CreditQueue {
     claim: u64,
     /// The headroom that stalled clients must give up, because others have waited for [`CLOSABLE_AFTER_MS`].
     overdue_bytes: usize,
-    /// Whether the waiters' unfinished requests hold this shard's part of a quarter of a tight headroom. A request that has
-    /// outgrown its first credit then needs the pass. Otherwise all would grow in small steps until none could finish.
+    /// Whether unfinished requests hold this shard's part of a quarter of a tight headroom. A request that has outgrown
+    /// its first credit then needs the pass. Otherwise all would grow in small steps until none could finish.
     is_crowded: bool,
 }
 
@@ -208,7 +208,7 @@ impl CreditQueue {
         self.overdue_bytes = overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half());
     }
 
-    /// Decides whether the queue is crowded, given the size of this shard's unfinished requests that need credit.
+    /// Decides whether the queue is crowded, given the size of this shard's unfinished requests.
     pub(super) fn note_held_bytes(&mut self, env: &Env, headroom: Headroom, bytes: usize) {
         self.is_crowded = headroom.is_tight() && bytes > headroom.half() / 2 / env.shared.active_shards();
     }
@@ -333,7 +333,7 @@ impl ClientMemory {
 
     /// Queues a client for credit. The caller must keep it from doing the work meanwhile.
     pub(in crate::shard) fn await_credit(&mut self, env: &Env, socket: SocketId, need: Need, bytes: usize) {
-        // The buffer of a reply or of a long request passes through many sizes as it grows. A value's becomes data.
+        // The buffer of a reply or of a long request passes through many sizes, whose pages would stay resident.
         if !matches!(need, Need::Input { .. }) || need.is_long_request() {
             resident::note_shortage();
         }

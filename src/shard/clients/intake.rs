@@ -125,11 +125,11 @@ impl ClientMemory {
         self.limits_intake = true;
         let mut held_bytes = 0;
         for connection in clients.iter_mut() {
-            held_bytes += connection.input.len() + connection.client.block.queued_bytes();
+            held_bytes += request_bytes(&connection.input, &connection.client);
             connection.free_idle_buffers();
             set_step(io, connection.client.socket, &mut connection.input, ReceiveStep::First);
         }
-        // None of them waits yet, and each would get the credit to double.
+        // No request waits yet. Unless the queue is crowded from now on, each gets the credit to double once more.
         self.requests.note_held_bytes(env, self.headroom, held_bytes);
     }
 

@@ -174,8 +174,7 @@ impl Shard {
         let Multi { batch, failed, traits, mut needs, may_outgrow, .. } = *multi;
         let refused = if failed {
             Err(EXECABORT_ERROR)
-        } else if self.gates.memory_limit && !self.evictor().can_copy(traits.flags(), batch.held_bytes(), batch.bytes())
-        {
+        } else if self.gates.memory_limit && !self.evictor().can_copy_block(traits.flags(), &batch) {
             Err(execabort_error_for(&Error::OutOfMemory))
         } else if self.gates.memory_limit {
             self.evictor().make_room_for(traits.flags()).map_err(|error| execabort_error_for(&error))

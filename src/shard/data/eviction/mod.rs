@@ -38,14 +38,16 @@ pub(in crate::shard) use waiting::wait_within_block;
 
 use super::Data;
 use super::importing::Importing;
+use crate::base::memory;
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::{memory, transit};
+use crate::base::transit::{self, Work};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Growth, room};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::{KeyHash, MAX_SAMPLING_ROUNDS, Policy, PolicyKind};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
+use crate::session::batch::Batch;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::{EVICTIONS_PER_COMMAND, RECOUNT_BYTES};
 use crate::shard::pipeline::admission::Gates;
@@ -290,8 +292,32 @@ impl<'a> Evictor<'a> {
     /// and the stream each copy all of it, and nothing is evicted meanwhile.
     #[inline]
     pub(crate) fn can_copy(&self, flags: Flags, bytes: usize, copied_bytes: usize) -> bool {
-        let logged_bytes = if self.data.log().is_on() { 2 * bytes } else { 0 };
-        !flags.has(Flags::DENYOOM) || transit::may_copy_write(copied_bytes, logged_bytes)
+        !flags.has(Flags::DENYOOM) || transit::may_allocate(copied_bytes + self.logged_bytes(bytes))
+    }
+
+    /// Returns the same for a MULTI block.
+    #[inline]
+    pub(crate) fn can_copy_block(&self, flags: Flags, block: &Batch) -> bool {
+        // What a short write takes beside its copies, as measured with blocks of INCR: its reply and key, its entry in
+        // the log, and its lock and check-out.
+        const REPLY_BYTES: usize = 64;
+        const LOG_BYTES: usize = 104;
+        const CHECK_OUT_BYTES: usize = 232;
+        let command_bytes = REPLY_BYTES
+            + if self.data.log().is_on() { LOG_BYTES } else { 0 }
+            + if self.env.is_alone() { 0 } else { CHECK_OUT_BYTES };
+        let (stored_bytes, logged_bytes) = (block.bytes(), self.logged_bytes(block.held_bytes()));
+        let work = Work {
+            bytes: stored_bytes + logged_bytes,
+            // Without a log, the stored copy counts: it is in transit until the block ends.
+            transit_bytes: logged_bytes.max(stored_bytes),
+            overhead_bytes: block.requests.len() * command_bytes,
+        };
+        !flags.has(Flags::DENYOOM) || transit::may_allocate_for(work)
+    }
+
+    fn logged_bytes(&self, bytes: usize) -> usize {
+        if self.data.log().is_on() { 2 * bytes } else { 0 }
     }
 
     #[cold]
