@@ -38,6 +38,11 @@ impl BeforeImage {
         self.hash.slot
     }
 
+    /// Returns the key's database and hash.
+    pub(crate) fn name(&self) -> (usize, u64) {
+        (self.db, self.hash.hash)
+    }
+
     pub(crate) fn has_long_string(&self) -> bool {
         self.entry.as_ref().and_then(sharable_string).is_some_and(|text| text.len() >= LONG_STRING_BYTES)
     }
@@ -46,22 +51,26 @@ impl BeforeImage {
         self.entry.as_ref().and_then(sharable_string).is_some_and(|own| std::ptr::eq::<[u8]>(&**own, &**text))
     }
 
-    pub(super) fn release_string(&mut self) {
-        self.entry.iter_mut().for_each(Entry::unshare);
+    /// Lets go of a string that a key may share.
+    pub(super) fn unshare(&mut self) {
+        if let Some(entry) = &mut self.entry {
+            entry.unshare();
+        }
     }
 
-    /// Reverses [`BeforeImage::release_string`].
-    pub(super) fn share_string_of(&mut self, holder: &mut Entry) {
+    /// Reverses [`BeforeImage::unshare`], and leaves `holder` empty.
+    pub(super) fn take_string_from(&mut self, holder: &mut Entry) {
         let (Some(entry), Ok(Value::Str(text))) = (&mut self.entry, holder.shared_value()) else {
-            unreachable!("a released string stays in memory")
+            unreachable!("a string with saved parts stays in memory")
         };
+        holder.unshare();
         entry.assign(NewStr::Text(text), entry.expire_at_ms());
     }
 }
 
 impl Drop for BeforeImage {
     fn drop(&mut self) {
-        self.release_string();
+        self.unshare();
     }
 }
 
@@ -119,13 +128,18 @@ impl Keyspace {
         self.shared_string(db, hash, key).is_some_and(|text| text.len() >= LONG_STRING_BYTES)
     }
 
+    /// Removes the key that a before-image is about to restore.
+    pub(crate) fn clear_for(&mut self, image: &BeforeImage) {
+        if let Some(place) = self.tables[image.db].find_hash(&self.hasher, image.hash) {
+            // After a RENAME, the string may be one that another image restores.
+            self.remove(image.db, place, image.hash).unshare();
+        }
+    }
+
     /// Restores a key from its before-image, without recording a change or an event.
     pub fn restore(&mut self, mut image: BeforeImage) {
+        self.clear_for(&image);
         let (db, hash, entry) = (image.db, image.hash, image.entry.take());
-        if let Some(place) = self.tables[db].find_hash(&self.hasher, hash) {
-            // After a RENAME, the string may be one that another image has already restored.
-            self.remove(db, place, hash).unshare();
-        }
         if let Some(mut entry) = entry {
             if let Some(text) = sharable_string(&entry) {
                 retired::revive(text);

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - A command whose parts are saved neither removes the key nor changes its encoding. Any other takes a before-image.
-//! - A rollback undoes images and parts in the reverse order of their saving.
+//! - A rollback undoes images and parts in the reverse order of their saving. A key can have several images.
 //! - The parts take at most [`MAX_UNDO_BYTES`].
 //! - A value whose parts are saved stays in memory, so a rollback does not depend on the SSD tier.
 
@@ -24,6 +24,8 @@ use crate::types::set::Set;
 /// The most that a script saves as parts of values: a few thousand elements. Beyond it the script takes before-images,
 /// whose cost its many writes share.
 pub const MAX_UNDO_BYTES: usize = 256 << 10;
+/// Looking at one image takes about as long as copying this much of a string.
+const BYTES_PER_SEARCHED_IMAGE: usize = 512;
 
 thread_local! {
     /// On a node with a tier, the hashes of the keys in this shard's logs, and how often each was saved.
@@ -115,18 +117,19 @@ impl UndoLog {
         self.images.push((self.steps.len(), image));
     }
 
-    pub(crate) fn has_long_string(&self) -> bool {
-        self.images.iter().any(|(_, image)| image.has_long_string())
+    pub(crate) fn images(&self) -> impl Iterator<Item = &BeforeImage> {
+        self.images.iter().map(|(_, image)| image)
     }
 
     /// Makes the before-image that shares a key's string let go of it, so that an edit need not copy it. If this
-    /// returns true, the key's further changes must be saved again, because a rollback takes the string from there.
-    pub(crate) fn release_string(&mut self, space: &Keyspace, db: usize, hash: KeyHash, key: &[u8]) -> bool {
+    /// returns true, the key's further changes must be saved again, because a rollback takes the string from that key.
+    pub(crate) fn unshare_string(&mut self, space: &Keyspace, db: usize, hash: KeyHash, key: &[u8]) -> bool {
         let Some(text) = space.shared_string(db, hash, key) else { return false };
-        let Some(at) = self.images.iter().rposition(|(_, image)| image.shares(text)) else { return false };
+        let mut newest = (0..self.images.len()).rev().take(text.len() / BYTES_PER_SEARCHED_IMAGE);
+        let Some(at) = newest.find(|at| self.images[*at].1.shares(text)) else { return false };
         let is_saved = self.save(db, hash, |saver| saver.push(Part::StringOfImage(at)));
         if is_saved {
-            self.images[at].1.release_string();
+            self.images[at].1.unshare();
         }
         is_saved
     }
@@ -177,7 +180,7 @@ impl UndoLog {
 impl Part {
     fn restore(self, entry: &mut Entry, bytes: &[u8], images: &mut [(usize, BeforeImage)]) {
         match (self, entry.object_mut()) {
-            (Part::StringOfImage(at), _) => images[at].1.share_string_of(entry),
+            (Part::StringOfImage(at), _) => images[at].1.take_string_from(entry),
             (Part::Expiry(at_ms), _) => entry.set_expire_at_ms(at_ms),
             (Part::Substring { at, text, string_len }, _) => {
                 let Some(string) = entry.bytes_mut(0) else { unreachable!("a string with saved parts is spilled") };

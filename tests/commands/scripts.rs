@@ -2,6 +2,7 @@
 //! compares their replies with Redis's, and `tests/atomicity` checks atomicity under load.
 
 use crate::common::conn::encode;
+use crate::common::proc::peak_rss;
 use crate::common::{Conn, Reply, Rng, Server, info_field, info_number, seed, shard_number, shard_of, wait_until};
 
 const ENDLESS: &str = "while true do end";
@@ -139,6 +140,26 @@ fn a_script_needs_the_whole_node_only_to_avoid_copies_of_long_strings() {
     conn.cmd("SETRANGE a 1000000 x");
     assert_eq!(conn.argv(&["EVAL", "return redis.call('del', 'a', 'b')", "2", "a", "b"]).int(), 2);
     assert_eq!(info_number(&mut conn, "scripts_restarted"), 2);
+}
+
+#[test]
+fn a_rollback_copies_no_long_string() {
+    const BYTES: u64 = 128 << 20;
+    let server = node(4);
+    let mut conn = server.conn();
+    conn.ok(&format!("SETRANGE a {BYTES} x"));
+    let before = peak_rss(server.pid());
+    for script in [
+        "redis.call('rename', 'a', 'b') redis.call('setbit', 'b', 1, 1) redis.call('rename', 'b', 'a')",
+        "redis.call('del', 'b') redis.call('setbit', 'a', 2, 1) redis.call('rename', 'a', 'b')",
+        "redis.call('del', 'a') redis.call('setbit', 'b', 3, 1) redis.call('rename', 'b', 'a') redis.call('setbit', 'a', 4, 1)",
+    ] {
+        let restarts = info_number(&mut conn, "scripts_restarted");
+        assert!(conn.argv(&["EVAL", &format!("{script} redis.call('dbsize')"), "0"]).is_nil());
+        assert_eq!(info_number(&mut conn, "scripts_restarted"), restarts + 1, "{script}");
+        assert!(peak_rss(server.pid()) < before + BYTES / 2, "{script}");
+    }
+    assert_eq!(conn.cmd("BITCOUNT a 0 0").int(), 4);
 }
 
 #[test]

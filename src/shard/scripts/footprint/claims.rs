@@ -251,7 +251,7 @@ impl KeyClaims<'_> {
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;
         let edits_string = write.is_some_and(PlannedWrite::edits_string);
-        if edits_string && known.has_image && footprint.undo.release_string(space, db, hash, key) {
+        if edits_string && known.has_image && footprint.undo.unshare_string(space, db, hash, key) {
             known.has_image = false;
         }
         if !known.has_image
@@ -265,7 +265,7 @@ impl KeyClaims<'_> {
         if !known.has_image && (write.is_some() || space.has_due(db, hash, key, footprint.now_ms)) {
             let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
             // An image keeps a replaced string in memory, so a script that rewrites many would double them all.
-            if image.has_long_string() && footprint.undo.has_long_string() {
+            if image.has_long_string() && footprint.undo.images().any(|earlier| earlier.has_long_string()) {
                 return self.claim_whole_node(footprint);
             }
             known.has_image = true;

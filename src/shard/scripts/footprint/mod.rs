@@ -146,6 +146,10 @@ impl Footprint {
     pub(super) fn roll_back(&mut self, data: &mut Data) {
         rare_path!("a script is rolled back");
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
+        // These keys may hold a renamed string, which would have to be copied to undo its earlier edits.
+        for image in self.undo.images().filter(|image| self.keys.get(&image.name()).is_some_and(|key| key.has_image)) {
+            data.keyspace_with(image.slot()).clear_for(image);
+        }
         while let Some(slot) = self.undo.last_slot() {
             self.undo.undo_last(data.keyspace_with(slot));
         }
