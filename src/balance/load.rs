@@ -206,11 +206,13 @@ impl Load {
     /// Returns the number of CPUs that no other thread wants.
     pub(super) fn free_processors(&self) -> f64 {
         let tolerated = self.wait_beside_idle_cpu();
-        self.processors.unwrap_or(self.active as f64) + tolerated - (self.total.waited - tolerated)
+        let contended = self.total.waited - tolerated;
+        // `processors` leaves out what the tolerated threads use.
+        self.processors.unwrap_or(self.active as f64) + tolerated - contended
     }
 
-    /// Returns the run-queue wait that is no sign of a shortage, because there is twice as much idle time beyond the shards'
-    /// own CPUs. The threads that cause it are bound to those CPUs, which still count as whole ones.
+    /// Returns the run-queue wait that is no sign of a shortage, because other CPUs have twice as much idle time. The
+    /// threads that cause it are bound to the shards' CPUs, which still count as whole ones.
     pub(super) fn wait_beside_idle_cpu(&self) -> f64 {
         let beyond = self.processors.map_or(0.0, |all| all + self.total.waited - self.active as f64);
         let wait = self.total.waited.min(MAX_TOLERATED_WAIT);
