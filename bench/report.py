@@ -273,6 +273,8 @@ def second_cpu_many_keys(run: Run) -> list[Row]:
     options = run.bench(9, 0.3).options
     only = options.only or [scaling.pattern("^(GET|SET),")]
     options = replace(options, only=only, skip=[*options.skip, scaling.pattern(second_core.PROCESSES)])
+    # The balancer waits longer before it moves so many keys, and the move takes about a second.
+    options = replace(options, settle_seconds=3 * options.settle_seconds)
     return list(second_core.gains(options, run.amount("keys", 20_000_000, 150_000)))
 
 
