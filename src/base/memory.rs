@@ -196,19 +196,18 @@ unsafe impl GlobalAlloc for Counting {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // mimalloc shrinks a block in place down to half of its size. The rest would be resident, but neither counted
-        // nor visible to compaction. Copying the largest blocks would stall the thread.
-        if new_size < layout.size()
-            && layout.size() < LARGE_BLOCK_BYTES.end
-            && good_size(new_size) != good_size(layout.size())
-        {
-            // SAFETY: the caller guarantees that the new size is valid with this alignment, and the old block has more.
+        // mimalloc shrinks a block in place down to half of its size, and frees an outgrown one without `dealloc`. Either
+        // would leave memory resident that is neither counted nor visible to compaction. Copying the largest blocks would
+        // stall the thread.
+        if layout.size() < LARGE_BLOCK_BYTES.end && good_size(new_size) != good_size(layout.size()) {
+            // SAFETY: the caller guarantees that the new size is valid with this alignment. Both blocks have the copied
+            // bytes.
             return unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(new_size, layout.align()));
                 if moved.is_null() {
                     return after_failed_resize(block, layout.size(), new_size);
                 }
-                block.copy_to_nonoverlapping(moved, new_size);
+                block.copy_to_nonoverlapping(moved, new_size.min(layout.size()));
                 self.dealloc(block, layout);
                 moved
             };
@@ -612,6 +611,22 @@ pub mod tests {
             assert_eq!(unsafe { mi_usable_size(block.as_ptr()) }, good_size(new));
             assert!(block.iter().all(|byte| *byte == 7));
         }
+    }
+
+    #[test]
+    fn an_outgrown_block_is_released_under_pressure() {
+        const BYTES: usize = 200 << 10;
+        // The other blocks keep the page in use.
+        let mut blocks = std::hint::black_box([(); 3].map(|()| vec![7u8; BYTES]));
+        let start = (blocks[1].as_ptr().addr() + 1).next_multiple_of(sys::page_bytes());
+        let resident_bytes =
+            || sys::resident_bytes_in(start..start + BYTES / 2, &mut Vec::new()).expect("it is mapped");
+        assert!(resident_bytes() >= BYTES / 2);
+        set_pressure(true);
+        blocks[1].push(7);
+        set_pressure(false);
+        assert_eq!(resident_bytes(), 0);
+        assert_eq!(blocks[1], [7; BYTES + 1]);
     }
 
     /// Returns whether `measure` gives a change of less than 1 MiB. The counters belong to the process, and other tests
