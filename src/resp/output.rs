@@ -105,9 +105,20 @@ impl Out {
         // A client's own buffer may have been incomplete before, and `max_bytes` may count from its length.
         let outcome = outcome.map(|()| Overflow::of(self.len(), max_bytes.min(MAX_REPLY_BYTES)));
         if !matches!(outcome, Ok(Overflow::None)) {
-            self.truncate(start);
+            self.drop_reply(start);
         }
         outcome
+    }
+
+    /// Drops the reply that begins at `start`, and frees what it has added to a large buffer. Many replies can find no
+    /// memory in one tick, and their clients are closed only at its end.
+    #[cold]
+    fn drop_reply(&mut self, start: Mark) {
+        if self.buf.len() - start.bytes > start.bytes.max(BLOCK_BYTES) {
+            self.buf = self.buf[..start.bytes].to_vec();
+            self.count();
+        }
+        self.truncate(start);
     }
 
     /// Counts the buffers as in transit. Writing a string does that too, but writing a number or a status does not.
@@ -414,6 +425,17 @@ mod tests {
             Ok(())
         });
         assert_eq!((written, out.buf.len()), (Ok(Overflow::Headroom), 0));
+    }
+
+    #[test]
+    fn a_dropped_reply_frees_its_memory() {
+        let mut out = Out::from(b"+OK\r\n".to_vec());
+        let written = out.write_reply::<()>(Proto::Resp2, 1 << 20, |mut out| {
+            (0..2000).for_each(|_| out.bulk(&[b'v'; 1000]));
+            Ok(())
+        });
+        assert_eq!((written, out.to_vec()), (Ok(Overflow::Limit), b"+OK\r\n".to_vec()));
+        assert!(out.transit.bytes() < BLOCK_BYTES);
     }
 
     #[test]
