@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::NodeSize;
+use super::model::CHECK_OUT_SECONDS;
 
 /// The time constant of the moving averages: older samples fade out over about this time.
 const AVERAGING_MS: u64 = 2_000;
@@ -125,8 +126,9 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth and cost per
-    /// command. These depend little on the shard count, so they identify the same traffic before and after a change.
+    /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth, cost per command and
+    /// need for check-outs. These depend little on the shard count, so they identify the same traffic before and after
+    /// a change.
     pub(super) fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         // Add 4 so that a few extra connections, such as a monitor or an operator, make no difference.
@@ -134,6 +136,15 @@ impl Load {
             && self.has_depth_of(other)
             // The square roots widen the tolerance, because the cost per command varies with machine speed.
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
+            && self.has_check_outs_of(other)
+    }
+
+    /// Check-outs are sampled, so only a difference that matters beside the whole cost of a command counts.
+    fn has_check_outs_of(&self, other: &Load) -> bool {
+        let (a, b) = (&self.total, &other.total);
+        let cpu_seconds = (a.busy + b.busy) / (a.commands + b.commands).max(1.0);
+        let cost = |total: &LoadMetrics| cpu_seconds + CHECK_OUT_SECONDS * total.check_outs / total.commands.max(1.0);
+        is_near(cost(a), cost(b))
     }
 
     /// Returns whether two loads have a similar pipeline depth and number of keys per command. Only the clients decide
