@@ -245,6 +245,12 @@ pub(crate) fn may_queue(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || allows(Headroom::now())
 }
 
+/// Returns the size of the copies that the write log and the stream make of a write of `bytes`.
+#[inline]
+pub(crate) fn logged_bytes(is_logged: bool, bytes: usize) -> usize {
+    if is_logged { 2 * bytes } else { 0 }
+}
+
 /// The memory that a command or block is about to allocate.
 #[derive(Clone, Copy)]
 pub(crate) struct Work {

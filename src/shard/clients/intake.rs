@@ -7,7 +7,7 @@
 use super::credit::Need;
 use super::memory::{ClientMemory, input_bytes};
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::transit;
+use crate::base::transit::{self, logged_bytes};
 use crate::resp::Overflow;
 use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::runtime::{ReceiveStep, SocketId};
@@ -66,7 +66,7 @@ impl ClientMemory {
         // The input may double, and is copied when it runs.
         let bytes = (4 * held_bytes).max(threshold!(MIN_CREDIT_BYTES));
         let need = Need::Input { held_bytes, allowed_bytes: bytes / 2 + value_bytes };
-        let bytes = bytes + value_bytes + self.logged_bytes(value_bytes);
+        let bytes = bytes + value_bytes + logged_bytes(self.logs_writes, value_bytes);
         if self.take_credit(env, client, need, bytes) {
             return true;
         }
@@ -85,18 +85,13 @@ impl ClientMemory {
         input.len() >= bytes || client.session.modes.from_primary || self.admit_value(env, input, client, bytes)
     }
 
-    /// Returns the size of the copies that the write log and the stream make of a value.
-    fn logged_bytes(&self, value_bytes: usize) -> usize {
-        if self.logs_writes { 2 * value_bytes } else { 0 }
-    }
-
     fn admit_value(&mut self, env: &Env, input: &mut Input, client: &mut Client, bytes: usize) -> bool {
         if bytes >= MIN_CREDIT_BYTES {
             self.read_headroom();
         }
         // The value counts from its first byte on, but the copies of many values can appear in one tick.
         let is_ample = self.headroom.used_bytes + bytes <= self.headroom.half()
-            && !self.needs_credit(self.logged_bytes(bytes), env.shared.client_count());
+            && !self.needs_credit(logged_bytes(self.logs_writes, bytes), env.shared.client_count());
         let has_credit = is_ample || self.has_input_credit(env, client, request_bytes(input, client), bytes);
         // Before a value overdraws the headroom, the copies of the previous one get time to reach the replicas.
         let awaits_copies = self.logs_writes

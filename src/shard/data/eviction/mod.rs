@@ -40,7 +40,7 @@ use super::Data;
 use super::importing::Importing;
 use crate::base::memory;
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::transit::{self, Work};
+use crate::base::transit::{self, Work, logged_bytes};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Growth, room};
 use crate::config::{Config, MaxmemoryPolicy};
@@ -292,7 +292,7 @@ impl<'a> Evictor<'a> {
     /// and the stream each copy all of it, and nothing is evicted meanwhile.
     #[inline]
     pub(crate) fn can_copy(&self, flags: Flags, bytes: usize, copied_bytes: usize) -> bool {
-        !flags.has(Flags::DENYOOM) || transit::may_allocate(copied_bytes + self.logged_bytes(bytes))
+        !flags.has(Flags::DENYOOM) || transit::may_allocate(copied_bytes + logged_bytes(self.data.log().is_on(), bytes))
     }
 
     /// Returns the same for a MULTI block.
@@ -306,7 +306,8 @@ impl<'a> Evictor<'a> {
         let command_bytes = REPLY_BYTES
             + if self.data.log().is_on() { LOG_BYTES } else { 0 }
             + if self.env.is_alone() { 0 } else { CHECK_OUT_BYTES };
-        let (stored_bytes, logged_bytes) = (block.bytes(), self.logged_bytes(block.held_bytes()));
+        let stored_bytes = block.bytes();
+        let logged_bytes = logged_bytes(self.data.log().is_on(), block.held_bytes());
         let work = Work {
             bytes: stored_bytes + logged_bytes,
             // Without a log, the stored copy counts: it is in transit until the block ends.
@@ -314,10 +315,6 @@ impl<'a> Evictor<'a> {
             overhead_bytes: block.requests.len() * command_bytes,
         };
         !flags.has(Flags::DENYOOM) || transit::may_allocate_for(work)
-    }
-
-    fn logged_bytes(&self, bytes: usize) -> usize {
-        if self.data.log().is_on() { 2 * bytes } else { 0 }
     }
 
     #[cold]
