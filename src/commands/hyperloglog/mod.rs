@@ -7,7 +7,7 @@ use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{EMBEDDED_BYTES, Expiry, NewStr, StrRef};
 use crate::resp::Args;
-use crate::types::hll::{self, Encoding, Union};
+use crate::types::hll::{self, Encoding, RegisterUpdate, Union};
 
 impl From<hll::Error> for Error {
     fn from(error: hll::Error) -> Error {
@@ -39,47 +39,28 @@ impl Ctx<'_> {
 pub(crate) fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let sparse_max_bytes = ctx.encodings.hll_sparse_max_bytes;
-    let changes = match ctx.keys.string_for_write(key)? {
-        None => {
+    let changes = with_scratch(|scratch| {
+        let Some(value) = ctx.keys.string_for_write(key)? else {
             let mut value = hll::create();
             let changes = 1 + add(&mut value, args, sparse_max_bytes)?;
-            ctx.set_hll(key, &value)?;
-            changes
+            return ctx.set_hll(key, &value).map(|()| changes);
+        };
+        let value = bytes(value)?;
+        if hll::validate(value)? == Encoding::Sparse {
+            // A copy costs less than a second search for the register.
+            scratch.extend_from_slice(value);
+            let raised = add(scratch, args, sparse_max_bytes)?;
+            return if raised > 0 { ctx.set_hll(key, scratch).map(|()| raised) } else { Ok(0) };
         }
-        Some(value) => {
-            let value = bytes(value)?;
-            let encoding = hll::validate(value)?;
-            // Most elements change no register, so check read-only before modifying the value. Stop checking at the
-            // first element that would change a register: each check of a sparse value may scan all registers, whereas
-            // adding the remaining elements soon makes the value dense and fast.
-            let mut changes = false;
-            for element in args.iter_from(2) {
-                changes = hll::would_change(value, element)?;
-                if changes {
-                    break;
-                }
-            }
-            match encoding {
-                _ if !changes => 0,
-                Encoding::Dense => {
-                    let value = ctx.keys.string_bytes_mut(key, 0)?;
-                    let raised = args.iter_from(2).filter(|element| hll::add_in_place(value, element) == Some(true));
-                    let raised = raised.count() as u64;
-                    hll::invalidate_cache(value);
-                    ctx.keys.changed(key);
-                    raised
-                }
-                Encoding::Sparse => with_scratch(|scratch| {
-                    if let Some(value) = ctx.keys.string_for_write(key)? {
-                        scratch.extend_from_slice(bytes(value)?);
-                    }
-                    let raised = add(scratch, args, sparse_max_bytes)?;
-                    ctx.set_hll(key, scratch)?;
-                    Ok::<u64, Error>(raised)
-                })?,
-            }
-        }
-    };
+        // Most elements change no register, and a write would copy a value that a snapshot or a reply shares.
+        let mut updates = args.iter_from(2).map(RegisterUpdate::of);
+        let Some(first) = updates.find(|update| update.would_change_dense(value)) else { return Ok(0) };
+        let value = ctx.keys.string_bytes_mut(key, 0)?;
+        let raised = std::iter::once(first).chain(updates).filter(|update| update.apply_to_dense(value)).count();
+        hll::invalidate_cache(value);
+        ctx.keys.changed(key);
+        Ok(raised as u64)
+    })?;
     if changes > 0 {
         ctx.string_event(key, "pfadd");
         ctx.changed(changes);

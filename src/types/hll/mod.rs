@@ -116,26 +116,9 @@ pub(crate) fn validate(value: &[u8]) -> Result<Encoding, Error> {
 pub(crate) fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
     let hit = RegisterUpdate::of(element);
     match validate(value)? {
-        Encoding::Dense => Ok(dense::raise(&mut value[HEADER_BYTES..], hit)),
+        Encoding::Dense => Ok(hit.apply_to_dense(value)),
         Encoding::Sparse => sparse::raise(value, hit, sparse_max_bytes, &mut sparse::SearchHint::default()),
     }
-}
-
-/// Adds an element to a dense value in place, and returns whether a register changed. Returns `None` if the value is
-/// not dense.
-pub(crate) fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
-    let dense = validate(value) == Ok(Encoding::Dense);
-    dense.then(|| dense::raise(&mut value[HEADER_BYTES..], RegisterUpdate::of(element)))
-}
-
-/// Returns whether [`add`] would change a register, so that the caller copies a value only if it will be written.
-pub(crate) fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
-    let hit = RegisterUpdate::of(element);
-    let register = match validate(value)? {
-        Encoding::Dense => dense::get(&value[HEADER_BYTES..], hit.index),
-        Encoding::Sparse => sparse::get(value, hit.index)?,
-    };
-    Ok(register < hit.pattern)
 }
 
 /// Returns the cached estimate, or `None` if it is stale. The value must pass [`validate`].
@@ -263,7 +246,7 @@ pub(crate) fn self_test(seed: u64) -> Result<(), String> {
     for number in 1..=TEST_ELEMENTS {
         let element = (number ^ seed).to_le_bytes();
         let raised = add(&mut sparse, &element, TEST_SPARSE_BYTES).map_err(failed)?;
-        if add_in_place(&mut dense, &element) != Some(raised) {
+        if RegisterUpdate::of(&element).apply_to_dense(&mut dense) != raised {
             return Err(format!("dense/sparse disagree on element {number}"));
         }
         if number < checkpoint {
@@ -285,18 +268,28 @@ pub(crate) fn self_test(seed: u64) -> Result<(), String> {
 
 /// The effect of adding one element: the index of its register, and the minimum value that the register must then have.
 #[derive(Clone, Copy, Debug)]
-struct RegisterUpdate {
+pub(crate) struct RegisterUpdate {
     index: usize,
     /// The register's candidate value, from 1 to 51: the position of the hash's lowest set bit above the index bits.
     pattern: u8,
 }
 
 impl RegisterUpdate {
-    fn of(element: &[u8]) -> Self {
+    pub(crate) fn of(element: &[u8]) -> Self {
         let hash = murmur_hash_64a(element, SEED);
         // Set the bit above the searched bits, so that `trailing_zeros` stops there if they are all zero.
         let pattern = (hash >> INDEX_BITS | 1 << PATTERN_BITS).trailing_zeros() + 1;
         Self { index: hash as usize % REGISTERS, pattern: pattern as u8 }
+    }
+
+    /// Returns whether the update would change a value that [`validate`] has found dense.
+    pub(crate) fn would_change_dense(self, value: &[u8]) -> bool {
+        dense::get(&value[HEADER_BYTES..], self.index) < self.pattern
+    }
+
+    /// Updates a value that [`validate`] has found dense, and returns whether its register changed.
+    pub(crate) fn apply_to_dense(self, value: &mut [u8]) -> bool {
+        dense::raise(&mut value[HEADER_BYTES..], self)
     }
 }
 

@@ -162,12 +162,6 @@ pub(crate) fn decode(value: &[u8]) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Returns a register's value.
-pub(super) fn get(value: &[u8], index: usize) -> Result<u8, Error> {
-    let place = SearchHint::default().find(value, index)?;
-    Ok(place.opcode.value())
-}
-
 /// An opcode and its location.
 struct FoundOpcode {
     opcode: Opcode,

@@ -108,9 +108,9 @@ proptest! {
             let hit = RegisterUpdate::of(text.as_bytes());
             let changes = model[hit.index] < hit.pattern;
             model[hit.index] = model[hit.index].max(hit.pattern);
-            prop_assert_eq!(would_change(&mixed, text.as_bytes()), Ok(changes));
+            prop_assert_eq!(hit.would_change_dense(&dense), changes);
             prop_assert_eq!(add(&mut mixed, text.as_bytes(), limit), Ok(changes));
-            prop_assert_eq!(add_in_place(&mut dense, text.as_bytes()), Some(changes));
+            prop_assert_eq!(hit.apply_to_dense(&mut dense), changes);
             prop_assert!(mixed.len() <= limit || validate(&mixed) == Ok(Encoding::Dense));
         }
         prop_assert_eq!(registers(&mixed), model);
@@ -150,7 +150,7 @@ proptest! {
         let _ = (count(&value), decode(&value), Union::default().add(&value));
         for element in elements {
             let text = element.to_string();
-            let _ = (would_change(&value, text.as_bytes()), add(&mut value, text.as_bytes(), limit));
+            let _ = add(&mut value, text.as_bytes(), limit);
         }
         let _ = convert_to_dense(&mut value);
     }
