@@ -379,3 +379,19 @@ fn a_client_that_does_not_read_holds_bounded_memory() {
     }
     assert_eq!(conn.cmd("PING"), pong());
 }
+
+#[test]
+fn a_command_with_very_many_keys_takes_little_memory_per_key() {
+    const COUNT: u64 = 1_000_000;
+    let keys: Vec<String> = (0..COUNT).map(|number| format!("k:{number}")).collect();
+    let request: Vec<&str> = std::iter::once("DEL").chain(keys.iter().map(String::as_str)).collect();
+    let bytes_per_key = || {
+        let server = basalt(&["--shards-active", "4"]);
+        let before = server.peak_rss();
+        assert_eq!(server.conn().argv(&request), Reply::Int(0));
+        (server.peak_rss() - before) / COUNT
+    };
+    // The peak depends on which freed pages the allocator uses again.
+    let least = (0..3).map(|_| bytes_per_key()).min().unwrap();
+    assert!(least < 120, "{least} bytes per key");
+}

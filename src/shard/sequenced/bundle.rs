@@ -194,6 +194,9 @@ impl Bundle {
     ) -> usize {
         let first = self.entries.len();
         let bytes_before = self.bytes;
+        if draft.is_long() {
+            self.reserve_fragments(draft.keys());
+        }
         for ((id, args), (keys, is_split)) in commands.zip(draft.commands()) {
             self.add_command(id, &args, keys, is_split, unit.kind == UnitKind::Pipeline);
         }
@@ -203,6 +206,20 @@ impl Bundle {
         self.units.push(Unit { commands: first..self.entries.len(), ..unit });
         self.count();
         self.bytes - bytes_before
+    }
+
+    /// Makes room for many keys at once. Lists that double would leave as much again in outgrown buffers.
+    #[cold]
+    fn reserve_fragments(&mut self, keys: &[DraftKey]) {
+        let shards = keys.iter().map(|key| usize::from(key.owner) + 1).fold(self.parts.len(), usize::max);
+        let mut counts = vec![0; shards];
+        for key in keys {
+            counts[usize::from(key.owner)] += 1;
+        }
+        self.parts.resize_with(shards, Part::default);
+        for (part, count) in self.parts.iter_mut().zip(counts) {
+            part.reserve(count);
+        }
     }
 
     /// Appends a unit of another bundle, which `draft` describes.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::omission::Rule;
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
@@ -11,6 +12,7 @@ use crate::commands::{Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
 use crate::resp::Args;
 use crate::shard::Env;
+use crate::shard::limits::BUNDLE_KEYS;
 use crate::shard::pipeline::Dispatch;
 use crate::transaction::locks::Mode;
 use crate::transaction::summary::{LockSummary, Refusal};
@@ -89,6 +91,8 @@ impl Draft {
         let traits = CombinedFlags::of_flags(command.flags);
         let mode = mode_of(traits);
         let first = self.keys.len();
+        let split = router.dispatch.split(id);
+        self.keys.reserve(split.map_or(0, |split| args.len() / split.step));
         let found = keys::for_each_key(command, args, |argument| {
             let hash = router.hasher.hash(args.get(argument));
             let owner = router.env.slots.shard_of(hash.slot) as u16;
@@ -97,7 +101,7 @@ impl Draft {
         self.transit.cover([capacity_of(&self.keys), capacity_of(&self.commands)]);
         let (Ok(()), [head, rest @ ..]) = (found, &self.keys[first..]) else { return false };
         let is_spread = rest.iter().any(|key| key.owner != head.owner);
-        let is_split = is_spread && router.dispatch.split(id).is_some_and(|split| split.fits(args));
+        let is_split = is_spread && split.is_some_and(|split| split.fits(args));
         self.commands.push(DraftCommand { keys_end: self.keys.len(), is_split });
         self.traits = self.traits.and(traits);
         self.has_costly_command |= !router.dispatch.cost(id).is_bounded();
@@ -115,6 +119,20 @@ impl Draft {
         self.commands.iter().map(move |command| {
             (&self.keys[std::mem::replace(&mut start, command.keys_end)..command.keys_end], command.is_split)
         })
+    }
+
+    /// Returns whether the draft alone has more keys than fill a bundle.
+    #[inline]
+    pub(super) fn is_long(&self) -> bool {
+        self.keys.len() > threshold!(BUNDLE_KEYS)
+    }
+
+    /// Frees a long draft that has joined a bundle, so that the owners can use its memory for their results.
+    #[inline]
+    pub(super) fn free_if_long(&mut self) {
+        if self.is_long() {
+            *self = Draft::default();
+        }
     }
 
     pub(super) fn traits(&self) -> CombinedFlags {

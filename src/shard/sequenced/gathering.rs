@@ -270,6 +270,7 @@ impl Shard {
         }
         self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((call.id, *args)));
         self.gatherer().after_gathering_draft(io, client);
+        self.sequenced.draft.free_if_long();
         true
     }
 
@@ -297,6 +298,7 @@ impl Shard {
         }
         forget_block(&mut self.batches, client);
         self.gatherer().after_gathering_draft(io, client);
+        self.sequenced.draft.free_if_long();
         true
     }
 

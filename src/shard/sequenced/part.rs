@@ -12,7 +12,6 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::inbox::Link;
-use crate::base::memory::good_size;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
@@ -189,15 +188,15 @@ impl Part {
     #[inline(always)]
     pub(super) fn push(&mut self, fragment: Fragment) {
         if self.fragments.len() == self.fragments.capacity() {
-            self.grow();
+            self.reserve(1);
         }
         self.fragments.push(fragment);
     }
 
     #[cold]
-    fn grow(&mut self) {
-        self.fragments.reserve(1);
-        self.transit.set(good_size(capacity_of(&self.fragments)));
+    pub(super) fn reserve(&mut self, fragments: usize) {
+        self.fragments.reserve(fragments);
+        self.transit.cover([capacity_of(&self.fragments)]);
     }
 
     pub(super) fn output(&self) -> MutexGuard<'_, Output> {
@@ -221,7 +220,7 @@ impl Part {
         if self.args.capacity().max(capacity_of(&self.fragments)) > threshold!(REUSED_BUNDLE_BYTES) {
             self.fragments = Vec::new();
             self.args = ArgStream::default();
-            self.transit.set(0);
+            self.transit = Transit::default();
         }
         self.fragments.clear();
         self.args.clear();
