@@ -4,12 +4,14 @@ use std::fmt;
 use std::ops::Range;
 
 use super::NodeSize;
-use super::model::CHECK_OUT_SECONDS;
 
 /// The time constant of the moving averages: older samples fade out over about this time.
 const AVERAGING_MS: u64 = 2_000;
 /// The ratio above which a difference between two values is not noise.
 const SIGNIFICANT_RATIO: f64 = 1.6;
+/// A difference in check-outs per second that may be noise. They are sampled, and one script with many keys can add
+/// nearly this much to the rate of an interval.
+const CHECK_OUT_NOISE: f64 = 50_000.0;
 /// The number of consecutive outlier samples that indicates a new load. No decision is made on fewer samples.
 const STEP_SAMPLES: u32 = 3;
 /// A load counts as having dropped when its throughput is below this fraction of its earlier value.
@@ -126,9 +128,9 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth, cost per command and
-    /// need for check-outs. These depend little on the shard count, so they identify the same traffic before and after
-    /// a change.
+    /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth, cost per command
+    /// and need for check-outs. These depend little on the shard count, so they identify the same traffic before and
+    /// after a change.
     pub(super) fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         // Add 4 so that a few extra connections, such as a monitor or an operator, make no difference.
@@ -139,12 +141,11 @@ impl Load {
             && self.has_check_outs_of(other)
     }
 
-    /// Check-outs are sampled, so only a difference that matters beside the whole cost of a command counts.
+    /// Returns whether two loads need a similar number of check-outs per command.
     fn has_check_outs_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
-        let cpu_seconds = (a.busy + b.busy) / (a.commands + b.commands).max(1.0);
-        let cost = |total: &LoadMetrics| cpu_seconds + CHECK_OUT_SECONDS * total.check_outs / total.commands.max(1.0);
-        is_near(cost(a), cost(b))
+        let expected = b.check_outs * a.commands / b.commands.max(1.0);
+        (a.check_outs - expected).abs() < CHECK_OUT_NOISE || is_near(a.check_outs, expected)
     }
 
     /// Returns whether two loads have a similar pipeline depth and number of keys per command. Only the clients decide

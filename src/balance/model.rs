@@ -11,9 +11,7 @@ use super::fitted::{early, held_up, knee, latency, longest_part, overlap, sharin
 use super::load::{Load, LoadMetrics};
 
 /// The default CPU costs in seconds, which [`fit_costs`] uses as its starting values.
-const COSTS: PerStep =
-    PerStep { read_write: 8e-6, wake_up: 7e-6, batch: 1e-6, hop: 0.25e-6, check_out: CHECK_OUT_SECONDS };
-pub(super) const CHECK_OUT_SECONDS: f64 = 20e-6;
+const COSTS: PerStep = PerStep { read_write: 8e-6, wake_up: 7e-6, batch: 1e-6, hop: 0.25e-6, check_out: 20e-6 };
 /// Two relative standard deviations. `COST_SPREAD` is the variation of [`COSTS`] between machines. `COST_ERROR` is the
 /// error of a measured CPU time per request pipeline.
 const COST_SPREAD: f64 = 0.45;

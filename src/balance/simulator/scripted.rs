@@ -150,6 +150,16 @@ fn a_load_that_begins_to_need_check_outs_returns_to_one_shard() {
 }
 
 #[test]
+fn a_few_sampled_scripts_with_many_keys_are_no_new_load() {
+    let mut window = Window::default();
+    for scripts in [1, 1, 1, 0, 0, 0, 0, 2, 2, 2, 2, 0, 0, 0].repeat(3) {
+        let mut sample = Sample { elapsed_ms: ROUND_MS, ..saturated_sample(100e3, 5e-6, 1) };
+        sample.total.check_outs = f64::from(scripts) * 25e3;
+        assert!(window.add(&sample).is_none_or(|load| !load.follows_step));
+    }
+}
+
+#[test]
 fn adding_shards_without_a_throughput_gain_is_tried_only_twice() {
     let (map, decisions) = run_scenario(600, |_, active| saturated_sample(29e3, 33e-6, active));
     assert_eq!(map, SlotMap::even_over(1, 3));
