@@ -2,7 +2,7 @@
 //!
 //! After the same additions and merges, the bytes and the estimate equal those of Redis 7.0, so DUMP, GET and
 //! replication are compatible. The only difference is that more kinds of corruption are detected (runs beyond the last
-//! register, an opcode without its second byte).
+//! register, an opcode without its second byte, a sparse value that is too long).
 //!
 //! A value is a 16-byte header followed by the registers:
 //!
@@ -44,6 +44,8 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const CACHED_COUNT_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 16;
+/// The size of a sparse value that has an opcode of two bytes for each register. Commands copy sparse values.
+const MAX_SPARSE_BYTES: usize = HEADER_BYTES + 2 * REGISTERS;
 /// The flag in the last header byte that marks the cached estimate as stale.
 const STALE_CACHE_FLAG: u8 = 0x80;
 
@@ -103,6 +105,7 @@ pub(crate) fn validate(value: &[u8]) -> Result<Encoding, Error> {
     }
     match value[ENCODING_OFFSET] {
         DENSE if value.len() == DENSE_BYTES => Ok(Encoding::Dense),
+        SPARSE if value.len() > MAX_SPARSE_BYTES => Err(Error::Corrupted),
         SPARSE => Ok(Encoding::Sparse),
         _ => Err(Error::NotHyperLogLog),
     }

@@ -95,6 +95,14 @@ fn the_estimate_is_accurate() {
     }
 }
 
+#[test]
+fn a_sparse_value_has_at_most_two_bytes_per_register() {
+    let mut longest = [&create()[..HEADER_BYTES], &[0x40, 0].repeat(REGISTERS)].concat();
+    assert_eq!(count(&longest), Ok(0));
+    longest.push(0);
+    assert_eq!(validate(&longest), Err(Error::Corrupted));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
