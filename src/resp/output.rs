@@ -110,15 +110,18 @@ impl Out {
         outcome
     }
 
-    /// Drops the reply that begins at `start`, and frees what it has added to a large buffer. Many replies can find no
-    /// memory in one tick, and their clients are closed only at its end.
+    /// Drops the reply that begins at `start`, and frees its memory if that was most of a large buffer. Many replies
+    /// can find no memory in one tick, and their clients are closed only at its end.
     #[cold]
     fn drop_reply(&mut self, start: Mark) {
-        if self.buf.len() - start.bytes > start.bytes.max(BLOCK_BYTES) {
-            self.buf = self.buf[..start.bytes].to_vec();
+        // The small replies that follow must not need new memory.
+        let kept_bytes = start.bytes + BLOCK_BYTES;
+        let shrinks = self.buf.len() > 2 * kept_bytes;
+        self.truncate(start);
+        if shrinks {
+            self.buf.shrink_to(kept_bytes);
             self.count();
         }
-        self.truncate(start);
     }
 
     /// Counts the buffers as in transit. Writing a string does that too, but writing a number or a status does not.
@@ -435,7 +438,7 @@ mod tests {
             Ok(())
         });
         assert_eq!((written, out.to_vec()), (Ok(Overflow::Limit), b"+OK\r\n".to_vec()));
-        assert!(out.transit.bytes() < BLOCK_BYTES);
+        assert!(out.transit.bytes() < 2 * BLOCK_BYTES && out.has_room_for(BLOCK_BYTES));
     }
 
     #[test]
