@@ -165,6 +165,11 @@ impl<'a> Client<'a> {
             || self.nodes.primary_outages.any_after(self.earlier_outages)
     }
 
+    /// Returns whether the test has disturbed a group's primary since this client connected.
+    pub(super) fn may_be_forwarded(&self) -> bool {
+        self.nodes.plan.topology == Topology::Group && self.nodes.primary_outages.any_after(self.earlier_outages)
+    }
+
     pub(super) fn may_lack_memory(&self) -> bool {
         // A look-aside cache always has keys to evict.
         let plan = self.nodes.plan;

@@ -242,6 +242,10 @@ impl<'a> Pair<'a> {
                 if self.family.name == "script" && (self.client.may_see_outage() || self.client.may_lack_memory()) {
                     return Err(Interrupted);
                 }
+                // A hand-over keeps the connection, but fails a WATCH from before it.
+                if args[0].eq_ignore_ascii_case(b"EXEC") && reply.is_nil() && self.client.may_be_forwarded() {
+                    return Err(Interrupted);
+                }
                 return Err(self.client.reject(index, reply, &expected));
             }
             if args[0].eq_ignore_ascii_case(b"MULTI") && expected == ok() {
