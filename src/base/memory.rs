@@ -196,12 +196,12 @@ unsafe impl GlobalAlloc for Counting {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // mimalloc shrinks a block in place down to half of its size, and frees an outgrown one without `dealloc`. Either
-        // would leave memory resident that is neither counted nor visible to compaction. Copying the largest blocks would
-        // stall the thread.
+        // mimalloc shrinks a block in place down to half of its size, and frees an outgrown one without `dealloc`.
+        // Either would leave memory resident that is neither counted nor visible to compaction. Copying the largest
+        // blocks would stall the thread.
         if layout.size() < LARGE_BLOCK_BYTES.end && good_size(new_size) != good_size(layout.size()) {
-            // SAFETY: the caller guarantees that the new size is valid with this alignment. Both blocks have the copied
-            // bytes.
+            // SAFETY: the caller guarantees that the new size is valid with this alignment. Both blocks are at least as
+            // long as the copy.
             return unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(new_size, layout.align()));
                 if moved.is_null() {
@@ -431,6 +431,16 @@ pub fn release() {
     slab::collect();
     slab::release();
     mi_collect(true);
+}
+
+/// Frees a list, and returns the pages of a very long one to the operating system at once. mimalloc would keep them
+/// resident for a second, and may take other pages for the next large block.
+pub(crate) fn release_list<T: Copy>(list: Vec<T>) {
+    let (start, bytes) = (list.as_ptr().addr(), size_of_val(&list[..]));
+    if bytes >= LARGE_BLOCK_BYTES.end {
+        // SAFETY: the list owns these bytes, and is dropped without being read.
+        unsafe { sys::discard(start..start + bytes) };
+    }
 }
 
 /// Sets how long mimalloc keeps a free page for reuse, and returns the previous time.

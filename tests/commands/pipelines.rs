@@ -393,5 +393,5 @@ fn a_command_with_very_many_keys_takes_little_memory_per_key() {
     };
     // The peak depends on which freed pages the allocator uses again.
     let least = (0..3).map(|_| bytes_per_key()).min().unwrap();
-    assert!(least < 120, "{least} bytes per key");
+    assert!(least < 112, "{least} bytes per key");
 }

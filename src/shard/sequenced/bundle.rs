@@ -208,7 +208,7 @@ impl Bundle {
         self.bytes - bytes_before
     }
 
-    /// Makes room for many keys at once. Lists that double would leave as much again in outgrown buffers.
+    /// Makes room for many keys at once. The outgrown buffers of a list that doubles would stay resident.
     #[cold]
     fn reserve_fragments(&mut self, keys: &[DraftKey]) {
         let shards = keys.iter().map(|key| usize::from(key.owner) + 1).fold(self.parts.len(), usize::max);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::omission::Rule;
+use crate::base::memory;
 use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
@@ -121,16 +122,17 @@ impl Draft {
         })
     }
 
-    /// Returns whether the draft alone has more keys than fill a bundle.
+    /// Returns whether the draft alone has more keys than a full bundle.
     #[inline]
     pub(super) fn is_long(&self) -> bool {
         self.keys.len() > threshold!(BUNDLE_KEYS)
     }
 
-    /// Frees a long draft that has joined a bundle, so that the owners can use its memory for their results.
+    /// Frees a long draft that has joined a bundle, before the owners allocate their results.
     #[inline]
     pub(super) fn free_if_long(&mut self) {
         if self.is_long() {
+            memory::release_list(std::mem::take(&mut self.keys));
             *self = Draft::default();
         }
     }

@@ -193,9 +193,10 @@ impl Part {
         self.fragments.push(fragment);
     }
 
+    /// Makes room for `count` more fragments.
     #[cold]
-    pub(super) fn reserve(&mut self, fragments: usize) {
-        self.fragments.reserve(fragments);
+    pub(super) fn reserve(&mut self, count: usize) {
+        self.fragments.reserve(count);
         self.transit.cover([capacity_of(&self.fragments)]);
     }
 
