@@ -45,6 +45,8 @@ pub(crate) const MIN_CPUS_FOR_BALANCING: f64 = 0.5;
 /// the load must stay low at least twice as long before the next deactivation, up to `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
 const LONGEST_HOLD_MS: u64 = 600_000;
+/// Shards that are idle for less of their time are in no lull. If fewer are enough then, the others only slow the load.
+const MIN_IDLE_SHARE_IN_LULL: f64 = 1.0 / 3.0;
 /// How long other threads must occupy the CPUs before shards are deactivated to make room for them. Shorter bursts of
 /// CPU use are ignored.
 const CONTENTION_MS: u64 = 10_000;
@@ -211,7 +213,12 @@ impl Balancer {
         if shards >= active {
             self.needed_ms = now_ms;
         }
-        let is_lull = shards < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
+        let is_lull = shards < active
+            && match reason {
+                Reason::Overshoot | Reason::Loss => false,
+                Reason::Spare => load.idle_share() >= MIN_IDLE_SHARE_IN_LULL,
+                _ => true,
+            };
         let is_at_floor = min_shards > 1 && active == min_shards;
         let move_times = if is_at_floor { MIN_LOAD_AGE_PER_MOVE_TIME_AT_FLOOR } else { MIN_LOAD_AGE_PER_MOVE_TIME };
         if shards == active

@@ -136,17 +136,21 @@ fn only_quick_commands_that_need_a_check_out_stay_on_one_shard() {
     }
 }
 
-/// Scripts on one key give way to scripts on two, from the same clients and at much the same rate.
+/// Scripts on one key give way to scripts on two, from the same clients and at much the same rate. The pause in
+/// the first load makes the node keep its shards through later lulls.
 #[test]
 fn a_load_that_begins_to_need_check_outs_returns_to_one_shard() {
-    let (_, decisions) = run_scenario_on(2, 12, |second, active| {
-        let (check_outs, on_two_shards) = if second < 10 { (0.2, 200e3) } else { (1.2, 130e3) };
+    let (_, decisions) = run_scenario_on(2, 22, |second, active| {
+        if (5..10).contains(&second) {
+            return Sample::default();
+        }
+        let (check_outs, on_two_shards) = if second < 20 { (0.2, 200e3) } else { (1.2, 130e3) };
         let commands = if active == 1 { 160e3 } else { on_two_shards };
         let mut sample = saturated_sample(commands, 5e-6, active);
         sample.total.check_outs = check_outs * commands;
         Sample { processors: Some(2.0), ..sample }
     });
-    assert_eq!(decisions.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2, 1]);
+    assert_eq!(decisions.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2, 1, 2, 1]);
 }
 
 #[test]
