@@ -69,4 +69,16 @@ impl Hasher {
     pub fn position(&self, key: &[u8]) -> u64 {
         self.hash(key).position()
     }
+
+    /// Returns whether a key's position has `bit` set, which counts from the most significant bit. That takes either the
+    /// slot or the hash.
+    #[inline]
+    pub(super) fn has_position_bit(&self, key: &[u8], bit: u8) -> bool {
+        let part = if u32::from(bit) < SLOT_BITS {
+            first_position(slots::slot_of(key))
+        } else {
+            self.hash_in_slot(key, 0).position()
+        };
+        part << bit >> 63 != 0
+    }
 }

@@ -323,7 +323,7 @@ impl Segment {
         self.array.entries().iter().for_each(Entry::prefetch);
         let mut upper_half = 0u128;
         for (index, entry) in self.array.entries().iter().enumerate() {
-            if hasher.position(entry.key()) << bit >> 63 != 0 {
+            if hasher.has_position_bit(entry.key(), bit) {
                 upper_half |= 1 << index;
             }
         }
