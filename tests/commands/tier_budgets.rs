@@ -31,6 +31,23 @@ fn values_that_cannot_be_spilled_displace_no_cold_keys() {
 }
 
 #[test]
+fn unread_cold_keys_give_way_to_small_values_that_are_in_use() {
+    for (shards, policy) in [(1, "allkeys-lru"), (3, "allkeys-lru"), (2, "allkeys-adaptive")] {
+        let node = start(shards, &[("maxmemory-policy", policy)]);
+        let mut conn = node.conn();
+        for_keys(&mut conn, 60_000, |key, out| encode_into(out, &["SET", &format!("old{key}"), &"v".repeat(600)]));
+        // These values are too short for the tier, and fit into the memory only without most of the cold keys.
+        let hot = |key: usize| format!("hot{key}");
+        wait_until(&format!("{policy} keeps the keys in use"), || {
+            let replies = for_keys(&mut conn, 13_000, |key, out| {
+                encode_into(out, &["SET", &hot(key), &"v".repeat(400), "NX", "GET"]);
+            });
+            replies.iter().filter(|reply| reply.is_nil()).count() < 13_000 / 20
+        });
+    }
+}
+
+#[test]
 fn cold_keys_are_evicted_when_their_names_fill_the_memory() {
     let node = start(2, &[("maxmemory-policy", "allkeys-lfu")]);
     let mut conn = node.conn();

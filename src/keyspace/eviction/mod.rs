@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`policy`] | the values of `maxmemory-policy`, their clocks and scores |
 //! | [`sampling`] | finds the next victims (`maxmemory-samples`) |
+//! | [`weighting`] | compares warm and cold keys on a node with an SSD tier |
 //! | [`adaptive`] | the adaptive policy: its clocks and the weights that it learns |
 //! | [`ghosts`] | the adaptive policy's memory of evicted keys |
 
@@ -14,6 +15,7 @@ mod adaptive;
 mod ghosts;
 mod policy;
 mod sampling;
+mod weighting;
 
 pub(super) use adaptive::Adaptive;
 pub use adaptive::{AdaptiveNode, LogicalTime};

@@ -8,6 +8,7 @@
 
 use super::adaptive::is_on_probation;
 use super::policy::{EvictionOrder, EvictionScope, Policy, PolicyKind, score_of_moment};
+use super::weighting::{Tally, age};
 use crate::base::swarm::threshold;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::{KeyHash, Rng};
@@ -45,7 +46,8 @@ const MAX_BATCH_AGE_MS: u64 = 1000;
 
 /// How often a batch is refilled after dropping the keys that are not wanted as [`Victims`].
 const MAX_REFILLS: usize = 16;
-/// Warm keys go first while they take this fraction of the memory that the cold keys take.
+/// Warm keys go first only while they take this fraction of the memory that the cold keys take. Otherwise a few
+/// short-lived keys would be the only victims.
 const MIN_WARM_DIVISOR: usize = 4;
 /// The victims of a batch that finds too few warm keys. The next batch may have more luck.
 const MAX_LAST_RESORT_VICTIMS: usize = 8;
@@ -55,7 +57,8 @@ const MAX_LAST_RESORT_VICTIMS: usize = 8;
 pub(crate) enum Victims {
     #[default]
     Any,
-    /// Keys whose values are in memory. Without those, any keys with the lowest score, so that other shards go first.
+    /// Keys whose values are in memory, or any keys if the cold ones [outweigh](super::weighting) them. Without warm
+    /// keys, any keys with the lowest score, so that other shards go first.
     Warm,
     Cold,
 }
@@ -176,35 +179,37 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Replaces the keys that are not among the `aim`, as far as a bounded search finds others. Warm keys are dropped
-    /// too if they take far less memory than the cold ones, or a few short-lived keys would be the only victims.
+    /// Replaces the keys that are not among the `aim`, as far as a bounded search finds others. Returns the tallies of
+    /// the keys that it has kept and dropped.
     #[inline(never)]
-    fn narrow(&mut self, aim: Victims, tables: &'a [Table], rng: &mut Rng, evictable: usize) {
+    fn narrow(
+        &mut self,
+        aim: Victims,
+        tables: &'a [Table],
+        rng: &mut Rng,
+        evictable: usize,
+        age: impl Fn(u32) -> f64,
+    ) -> (Tally, Tally) {
         let wanted = self.len;
-        let mut kept = 0;
-        let mut kept_bytes = 0;
-        let mut dropped_bytes = 0;
+        let (mut kept, mut dropped) = (Tally::default(), Tally::default());
         for refills in 0..=MAX_REFILLS {
-            let unchecked = kept..self.len;
-            for index in unchecked {
+            for index in kept.keys..self.len {
                 let Some(key) = self.keys[index] else { continue };
-                if aim.include(key.entry) {
-                    self.keys[kept] = Some(key);
-                    kept += 1;
-                    kept_bytes += key.entry.heap_bytes();
+                let tally = if aim.include(key.entry) {
+                    self.keys[kept.keys] = Some(key);
+                    &mut kept
                 } else {
-                    dropped_bytes += key.entry.heap_bytes();
-                }
+                    &mut dropped
+                };
+                tally.add(key.entry.heap_bytes(), age(key.entry.clock()));
             }
-            self.len = kept.min(wanted);
-            if kept >= wanted || refills == MAX_REFILLS {
+            self.len = kept.keys.min(wanted);
+            if kept.keys >= wanted || refills == MAX_REFILLS {
                 break;
             }
-            self.fill(tables, rng, (MAX_SAMPLES - kept).min(evictable), evictable);
+            self.fill(tables, rng, (MAX_SAMPLES - kept.keys).min(evictable), evictable);
         }
-        if aim == Victims::Warm && kept_bytes < dropped_bytes / MIN_WARM_DIVISOR {
-            self.len = 0;
-        }
+        (kept, dropped)
     }
 
     /// Samples keys of one table until the batch has `end`.
@@ -365,13 +370,18 @@ impl Keyspace {
         let tables = &self.tables[..self.used_databases];
         batch.fill(tables, &mut self.rng, samples, keys);
         let mut is_last_resort = false;
-        if self.sampler.aim != Victims::Any {
-            batch.narrow(self.sampler.aim, tables, &mut self.rng, keys);
+        let aim = self.sampler.aim;
+        if aim != Victims::Any {
+            let age_of = |clock| age(policy, &self.adaptive, clock, now_ms);
+            let (kept, dropped) = batch.narrow(aim, tables, &mut self.rng, keys, age_of);
+            is_last_resort = aim == Victims::Warm && kept.bytes <= dropped.bytes / MIN_WARM_DIVISOR;
+            if is_last_resort || aim == Victims::Warm && dropped.outweighs(&kept) {
+                batch.len = 0;
+                batch.fill(tables, &mut self.rng, samples, keys);
+            }
             victims = (victims * batch.len / samples).max(1);
-            is_last_resort = batch.len == 0 && self.sampler.aim == Victims::Warm;
         }
         if is_last_resort {
-            batch.fill(tables, &mut self.rng, samples, keys);
             victims = (keys / KEYS_PER_VICTIM).clamp(1, MAX_LAST_RESORT_VICTIMS);
         }
         if let Some(is_unlocked) = is_unlocked {

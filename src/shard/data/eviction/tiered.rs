@@ -1,7 +1,8 @@
 //! Eviction on a node with an SSD tier, which has two budgets: memory, and the live bytes of the file.
 //!
-//! A cold key frees almost no memory, so a shortage of memory spares cold keys unless they fill most of it. A full file
-//! is relieved in the background, and no write waits for that. The shards take turns by a second set of reports.
+//! A cold key frees almost no memory, so a shortage of memory spares cold keys unless they fill most of it or are far
+//! older than the others. A full file is relieved in the background, and no write waits for that. The shards take turns
+//! by a second set of reports.
 
 use std::sync::atomic::Ordering::Relaxed;
 
