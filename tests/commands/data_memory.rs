@@ -153,6 +153,21 @@ fn blocks_and_scripts_stop_multiplying_at_twice_maxmemory() {
 }
 
 #[test]
+fn sort_is_refused_before_it_multiplies_the_values_of_its_pattern() {
+    for shards in [1, 4] {
+        let node = Node::start(Kind::Basalt(shards), &[("maxmemory", "10mb")]);
+        let mut conn = node.conn();
+        (0..10).for_each(|page| _ = conn.ok(&format!("SETRANGE page{page} 100000 x")));
+        (0..200).for_each(|_| _ = conn.ok("RPUSH visits 0 1 2 3 4 5 6 7 8 9"));
+        let peak_before = node.server().peak_rss();
+        assert!(conn.cmd("SORT visits GET page* STORE result").text().starts_with("OOM"));
+        assert!(node.server().peak_rss() < peak_before + 50 * MIB);
+        assert_eq!(conn.cmd("EXISTS result").int(), 0);
+        assert_eq!(conn.cmd("SORT visits LIMIT 0 5 GET page* GET nothing GET # STORE result").int(), 15);
+    }
+}
+
+#[test]
 fn a_value_that_could_never_stay_is_refused_and_evicts_nothing() {
     let node = Node::start(Kind::Basalt(1), &[("maxmemory-policy", "allkeys-lru")]);
     let mut conn = node.conn();

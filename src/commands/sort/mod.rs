@@ -28,6 +28,9 @@ use crate::types::packed::Item;
 use crate::types::set::SetRef;
 use crate::types::{Kind, Object, zset};
 
+/// The number of a [`StringList`] among several, and an index in it.
+type Place = (usize, usize);
+
 /// A list of optional byte strings, stored in one buffer.
 #[derive(Debug, Default)]
 pub(crate) struct StringList {
@@ -58,20 +61,25 @@ impl StringList {
         self.count();
     }
 
-    /// Interleaves the lists in `parts` into one list. If `places[i]` is `(list, index)`, string `i` of the result is
-    /// string `index` of `parts[list]`.
-    pub(crate) fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
-        let mut bytes = Vec::with_capacity(parts.iter().map(StringList::bytes).sum());
+    /// Interleaves the lists in `parts` into one list. A place `(list, index)` stands for string `index` of
+    /// `parts[list]`, and `None` for a missing string. A string that occurs several times is stored once.
+    pub(crate) fn gather<'a>(
+        parts: impl Iterator<Item = &'a StringList>,
+        places: impl Iterator<Item = Option<Place>>,
+    ) -> StringList {
+        let parts: Vec<&StringList> = parts.collect();
+        let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.bytes()).sum());
         let mut starts = Vec::with_capacity(parts.len());
-        for part in parts {
+        for part in &parts {
             starts.push(bytes.len());
             bytes.extend_from_slice(&part.bytes);
         }
-        let moved = |(part, index): &(usize, usize)| {
-            let span = parts[*part].spans[*index].as_ref()?;
-            Some(starts[*part] + span.start..starts[*part] + span.end)
+        let moved = |place: Option<Place>| {
+            let (part, index) = place?;
+            let span = parts[part].spans[index].as_ref()?;
+            Some(starts[part] + span.start..starts[part] + span.end)
         };
-        let mut list = StringList { bytes, spans: places.iter().map(moved).collect(), transit: Transit::default() };
+        let mut list = StringList { bytes, spans: places.map(moved).collect(), transit: Transit::default() };
         list.count();
         list
     }
@@ -89,7 +97,7 @@ impl StringList {
         self.spans.len()
     }
 
-    /// Returns the total size of all strings.
+    /// Returns the size of the strings, counting a repeated one once.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -99,12 +107,12 @@ impl StringList {
         self.spans.clear();
     }
 
-    /// Returns the string at `index`, for lists that have no missing strings.
+    /// Returns the string at `index`. A missing one is empty.
     pub(crate) fn element(&self, index: usize) -> &[u8] {
         self.get(index).unwrap_or_default()
     }
 
-    /// Iterates over all strings, for lists that have no missing strings.
+    /// Iterates over all strings. Missing ones are empty.
     pub(crate) fn elements(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|index| self.element(index))
     }
@@ -385,28 +393,21 @@ impl Query {
         Ok(order)
     }
 
-    /// Calls `f` with each item of the result. `values` holds one list per GET pattern of [`Query::gets`]. Each list
-    /// has one value per entry of `order`.
-    fn for_each(
-        &self,
-        elements: &StringList,
-        order: &[usize],
-        values: &[StringList],
-        mut f: impl FnMut(Option<&[u8]>),
-    ) {
-        for (place, index) in order.iter().enumerate() {
-            if self.gets.is_empty() {
-                f(elements.get(*index));
-            }
-            let mut values = values.iter();
-            for get in &self.gets {
-                match get {
-                    Get::Element => f(elements.get(*index)),
-                    Get::Nothing => f(None),
-                    Get::Value(_) => f(values.next().and_then(|values| values.get(place))),
+    /// Iterates over the places of the result's items. List 0 stands for the elements, and each GET pattern of
+    /// [`Query::gets`] has a further list. Each has one string per rank.
+    fn places(&self, ranks: usize) -> impl Iterator<Item = Option<Place>> {
+        let gets = if self.gets.is_empty() { &[Get::Element] } else { &self.gets[..] };
+        (0..ranks).flat_map(move |rank| {
+            let mut list = 0;
+            gets.iter().map(move |get| match get {
+                Get::Element => Some((0, rank)),
+                Get::Nothing => None,
+                Get::Value(_) => {
+                    list += 1;
+                    Some((list, rank))
                 }
-            }
-        }
+            })
+        })
     }
 
     fn parts(&self, order: &[usize]) -> usize {
@@ -416,7 +417,9 @@ impl Query {
     /// Writes the reply of a query without STORE.
     pub(crate) fn write(&self, out: &mut Writer<'_>, elements: &StringList, order: &[usize], values: &[StringList]) {
         out.array(self.parts(order));
-        self.for_each(elements, order, values, |part| write_result_item(out, part));
+        let item_at =
+            |(list, rank): Place| if list == 0 { elements.get(order[rank]) } else { values[list - 1].get(rank) };
+        self.places(order.len()).for_each(|place| write_result_item(out, place.and_then(item_at)));
     }
 
     /// Writes the reply when all keys are on this shard. Each GET value is looked up just before it is written, because
@@ -453,9 +456,14 @@ impl Query {
 
     /// Returns the list to store.
     pub(crate) fn result(&self, elements: &StringList, order: &[usize], values: &[StringList]) -> StringList {
-        let mut result = StringList::default();
-        self.for_each(elements, order, values, |part| result.push(Some(part.unwrap_or_default())));
-        result
+        let mut sorted = StringList::default();
+        if self.gets.is_empty() || self.gets.contains(&Get::Element) {
+            order.iter().for_each(|index| sorted.push(elements.get(*index)));
+        }
+        if self.gets.is_empty() {
+            return sorted;
+        }
+        StringList::gather(std::iter::once(&sorted).chain(values), self.places(order.len()))
     }
 }
 
@@ -558,7 +566,7 @@ pub(crate) fn propagated_command_count(key: &[u8], result: &StringList) -> usize
 /// length.
 pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) -> Outcome {
     let len = result.len();
-    Room::check_result(ctx, len + result.bytes())?;
+    let _room = Room::reserve(ctx, len + result.elements().map(<[u8]>::len).sum::<usize>())?;
     if len > 0 {
         ctx.keys.announce_overwrite(key, Kind::List);
         let mut list = List::new(ctx.encodings.list_compress_depth);

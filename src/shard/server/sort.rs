@@ -177,5 +177,5 @@ async fn values_of(
         });
         answers.push(answer.await.ok_or(SHUTTING_DOWN)??);
     }
-    Ok(StringList::gather(&answers, &places))
+    Ok(StringList::gather(answers.iter(), places.into_iter().map(Some)))
 }
