@@ -3,15 +3,22 @@
 
 use std::io::{self, BufRead, IoSlice, Write};
 
-use rustls::{CertificateError, Connection, Error, HandshakeKind, InvalidMessage};
+use rustls::{CertificateError, Connection, Error, HandshakeKind, InvalidMessage, SupportedCipherSuite};
 
 use super::certificate::Certificate;
+use crate::base::swarm::threshold;
 use crate::runtime::{Progress, Transport};
+
+const MAX_RECORD_BYTES: usize = 16 << 10;
+/// TLS 1.2 cannot change its keys, and rustls breaks the connection off after 2^24 records under AES-GCM. The last eighth
+/// is left for the replies that are due when the connection is found to be worn out.
+const MAX_TLS12_RECORDS: usize = 7 << 21;
 
 pub(super) struct Stream {
     connection: Connection,
     /// The error from a failed encryption. A close notification has been sent, and the next receive returns this error.
     send_error: Option<io::Error>,
+    sent_records: usize,
 }
 
 impl Stream {
@@ -19,7 +26,7 @@ impl Stream {
         // rustls needs no buffer limit, because the caller limits the size of each send and the encrypted records are
         // taken out immediately.
         connection.set_buffer_limit(None);
-        Stream { connection, send_error: None }
+        Stream { connection, send_error: None, sent_records: 0 }
     }
 
     fn decrypt(&mut self, mut wire: &[u8], plain: &mut Vec<u8>) -> io::Result<Progress> {
@@ -100,6 +107,7 @@ impl Transport for Stream {
 
     fn send(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
         let len: usize = plain.iter().map(|piece| piece.len()).sum();
+        self.sent_records += len.div_ceil(MAX_RECORD_BYTES);
         match self.connection.writer().write_vectored(plain) {
             Ok(written) if written == len => {}
             failed => {
@@ -113,6 +121,11 @@ impl Transport for Stream {
     fn end(&mut self, wire: &mut Vec<u8>) {
         self.connection.send_close_notify();
         self.take_records(wire);
+    }
+
+    fn is_worn_out(&self) -> bool {
+        let Some(SupportedCipherSuite::Tls12(suite)) = self.connection.negotiated_cipher_suite() else { return false };
+        suite.common.confidentiality_limit < u64::MAX && self.sent_records >= threshold!(MAX_TLS12_RECORDS)
     }
 
     fn is_greeting(&self, wire: &[u8]) -> bool {

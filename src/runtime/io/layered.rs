@@ -32,6 +32,11 @@ impl<M> Io<M> {
         self.layer(id).is_some_and(|layer| !layer.is_open)
     }
 
+    /// See [`Transport::is_worn_out`].
+    pub(crate) fn is_worn_out(&mut self, id: SocketId) -> bool {
+        self.has_layers && self.layer(id).is_some_and(|layer| layer.is_worn_out())
+    }
+
     /// See [`Transport::peer_certificate`].
     pub fn peer_certificate(&mut self, id: SocketId) -> Option<&[u8]> {
         self.layer(id)?.peer_certificate()

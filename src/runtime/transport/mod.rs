@@ -46,6 +46,11 @@ pub trait Transport: Send {
     /// Appends the close notification to `wire`.
     fn end(&mut self, wire: &mut Vec<u8>);
 
+    /// Returns whether the transport will soon be unable to send, so that the connection should be ended in order.
+    fn is_worn_out(&self) -> bool {
+        false
+    }
+
     /// Returns whether a client's first bytes ask for a handshake. Others are always decoded, to report their error.
     fn is_greeting(&self, _wire: &[u8]) -> bool {
         true
@@ -132,6 +137,10 @@ impl Layer {
     /// Returns whether the transport's control messages are waiting for a send to complete or for socket buffer space.
     pub(super) fn has_control_output(&self) -> bool {
         !self.control_output.is_empty()
+    }
+
+    pub(super) fn is_worn_out(&self) -> bool {
+        self.transport.is_worn_out()
     }
 
     pub(super) fn is_greeting(&self, wire: &[u8]) -> bool {

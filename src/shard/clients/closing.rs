@@ -6,6 +6,7 @@ use std::os::fd::RawFd;
 use tracing::{info, warn};
 
 use super::evicting::is_stalled;
+use super::tls::end_if_worn_out;
 use crate::runtime::{SocketId, detect_hang_ups};
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
 use crate::shard::cluster::stranded;
@@ -92,7 +93,7 @@ impl Shard {
             } else if tier::is_hindered_by(client, now_ms) {
                 stalled.push(client.socket);
             }
-            if stranded::end_if_stranded(&self.env, &self.cluster, client) {
+            if stranded::end_if_stranded(&self.env, &self.cluster, client) || end_if_worn_out(io, client) {
                 to_check.push(client.socket);
             }
             // The time allowed above the soft output limit can run out without any event on the connection.

@@ -5,6 +5,8 @@
 use std::fmt::Display;
 use std::io;
 
+use tracing::warn;
+
 use super::accepting::{PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode};
 use super::reserve::refuse_reserved;
 use crate::acl::Users;
@@ -12,6 +14,7 @@ use crate::commands::Error;
 use crate::config::{Config, TlsUserField};
 use crate::net::tls;
 use crate::runtime::SocketId;
+use crate::session::client::{Client, PauseReason};
 use crate::session::{Routing, Session};
 use crate::shard::server::log_in_as;
 use crate::shard::{Shard, ShardIo};
@@ -22,6 +25,21 @@ pub(super) fn begin_handshake(config: &Config, io: &mut ShardIo, socket: SocketI
         config.tls.as_ref().ok_or_else(|| io::Error::other("TLS is turned off (see 'tls-port' and 'tls-cluster')"))?;
     io.accept_handshake(socket, context.accept()?);
     Ok(())
+}
+
+/// Ends a client whose connection is near its limit of records, after the replies to the commands that have taken
+/// effect. A blocked command has not. Returns whether the client needs a flush.
+pub(super) fn end_if_worn_out(io: &mut ShardIo, client: &mut Client) -> bool {
+    if !io.is_worn_out(client.socket) || client.paused_by.has(PauseReason::ENDING) {
+        return false;
+    }
+    warn!(
+        "Closing the client {}, because its TLS 1.2 connection has sent as many records as its keys allow. Use TLS 1.3 \
+         or a ChaCha20 cipher to avoid this.",
+        client.address()
+    );
+    client.paused_by.add(PauseReason::ENDING);
+    true
 }
 
 /// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the

@@ -48,6 +48,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_PIECE_BYTES", 500),
     ("MAX_REUSED_BYTES", 16),
     ("MAX_SEND_BYTES", 2000),
+    ("MAX_TLS12_RECORDS", 1_000_000),
     ("MAX_UNACKNOWLEDGED_BYTES", 2000),
     ("MAX_WAVE_STEPS", 2),
     ("MESSAGES_PER_TICK", 1),

@@ -248,3 +248,28 @@ fn a_client_beyond_maxclients_gets_the_error_after_its_handshake() {
         assert_eq!(info_number(&mut admin, "rejected_connections"), 3);
     }
 }
+
+#[test]
+fn a_tls12_client_is_closed_between_commands_before_its_record_limit() {
+    if !cfg!(debug_assertions) || std::env::var_os("BASALT_TEST_SERVER").is_some() {
+        return crate::common::skip("only a test build can lower the limit");
+    }
+    let pki = Pki::new();
+    let server =
+        pki.launch(Launch::basalt(), "shards 2").through(&["env", "BASALT_SWARM=MAX_TLS12_RECORDS=20"]).start();
+    let connect = |options| pki.connect(server.port + 1, &format!("{ALICE} {options}"));
+    let mut unlimited = ["-tls1_3", "-tls1_2 -cipher CHACHA20"].map(connect);
+    unlimited.iter_mut().for_each(|client| (0..30).for_each(|_| assert_eq!(client.cmd("PING"), pong())));
+    let mut client = connect("-tls1_2 -cipher AESGCM");
+    let mut answered = 0;
+    wait_until("the client is closed", || {
+        _ = client.send_raw(&b"INCR count\r\n".repeat(50));
+        let replies = (0..50).map_while(|_| client.read().ok()).count();
+        answered += replies;
+        replies < 50
+    });
+    assert!(answered >= 20);
+    assert_eq!(server.conn().cmd("GET count").text(), answered.to_string());
+    wait_for_log(&server, "its TLS 1.2 connection has sent as many records as its keys allow");
+    unlimited.iter_mut().for_each(|client| assert_eq!(client.cmd("PING"), pong()));
+}
