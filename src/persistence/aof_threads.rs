@@ -307,12 +307,10 @@ struct FileState {
     syncs: usize,
     /// The error that blocks further appends.
     broken: Option<String>,
+    /// The descriptors of the current incremental file that no sync uses now. Concurrent syncs need one each, because
+    /// the kernel reports a write error only once per open file.
+    spare_tails: Vec<File>,
 }
-
-/// One I/O thread's own file descriptor for the current incremental file. Each thread needs its own, because the kernel
-/// reports a write error only once per open file.
-#[derive(Default)]
-struct ThreadFile(Option<(u64, File)>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -320,9 +318,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl SharedState {
     fn run(&self, done: &Sender<Completion>) {
-        let mut tail = ThreadFile::default();
         while self.jobs.await_job() {
-            let Some(answer) = self.next(&mut tail) else { continue };
+            let Some(answer) = self.next() else { continue };
             // A closed channel is not an error: the remaining jobs are carried out even if their results are no longer
             // awaited.
             if done.send(answer).is_ok() {
@@ -332,20 +329,21 @@ impl SharedState {
     }
 
     /// Runs the next job, if there is one.
-    fn next(&self, tail: &mut ThreadFile) -> Option<Completion> {
+    fn next(&self) -> Option<Completion> {
         let turn = lock(&self.turn);
         let (ticket, job) = self.jobs.pop()?;
         let (event, began) = (job.event(), Instant::now());
         let mut work = lock(&self.work);
         let (base, result) = match job {
             Job::Append { note, out, at, is_whole, sync } => {
-                if sync != Sync::No && !tail.is_current(&work) {
+                let mut tail = if sync == Sync::No { None } else { work.spare_tails.pop() };
+                if sync != Sync::No && tail.is_none() {
                     // This thread is about to open a new descriptor, which will not report earlier write errors. So
                     // wait for the syncs of the other threads, which may have received such an error and not recorded
                     // it yet.
                     work = self.await_syncs(work);
                 }
-                let mut result = work.append(tail, &note, &out, at, is_whole, sync);
+                let mut result = work.append(&mut tail, &note, &out, at, is_whole, sync);
                 if let Ok(Some((file, len))) = result {
                     self.written.store(at, Ordering::Release);
                     if sync == Sync::AfterReport {
@@ -360,11 +358,19 @@ impl SharedState {
                     self.sync_ended.notify_all();
                     result = work.end_sync(len, end, synced).map(|()| None);
                 }
-                (None, result.map(|_| Outcome::Appended).map_err(|error| work.fail(&error)))
+                let result = result.map(|_| Outcome::Appended).map_err(|error| work.fail(&error));
+                work.spare_tails.extend(tail);
+                (None, result)
             }
             job => {
                 work = self.await_syncs(work);
-                work.run(job, &self.names)
+                let generation = work.generation();
+                let done = work.run(job, &self.names);
+                if work.generation() != generation {
+                    // An open descriptor would keep the disk space of a deleted file.
+                    work.spare_tails.clear();
+                }
+                done
             }
         };
         work.note_synced(&self.names);
@@ -388,13 +394,6 @@ impl SharedState {
     }
 }
 
-impl ThreadFile {
-    fn is_current(&self, work: &FileState) -> bool {
-        let generation = work.files.as_ref().map(AppendOnly::generation);
-        self.0.as_ref().map(|(generation, _)| *generation) == generation
-    }
-}
-
 impl FileState {
     fn new(files: Option<AppendOnly<Disk>>, end: FileEnd) -> FileState {
         FileState {
@@ -405,7 +404,12 @@ impl FileState {
             noted_offset: None,
             syncs: 0,
             broken: None,
+            spare_tails: Vec::new(),
         }
+    }
+
+    fn generation(&self) -> Option<u64> {
+        self.files.as_ref().map(AppendOnly::generation)
     }
 
     /// Writes the position that a restart would load to `group.bounds`, if it has changed.
@@ -423,10 +427,11 @@ impl FileState {
         }
     }
 
-    /// Appends, and begins a sync if requested. Returns the file to sync and the length to pass to `end_sync`.
+    /// Appends, and begins a sync if requested. A sync uses `tail`, which is opened if necessary. Returns the file to sync
+    /// and the length to pass to `end_sync`.
     fn append<'t>(
         &mut self,
-        tail: &'t mut ThreadFile,
+        tail: &'t mut Option<File>,
         note: &[u8],
         out: &Out,
         at: u64,
@@ -436,10 +441,9 @@ impl FileState {
         if let Some(error) = &self.broken {
             return Err(io::Error::other(error.clone()));
         }
-        let is_current = tail.is_current(self);
         let files = self.files.as_mut().ok_or_else(|| io::Error::other(FILE_NOT_OPEN_ERROR))?;
-        if sync != Sync::No && !is_current {
-            tail.0 = Some((files.generation(), files.open_tail()?));
+        if sync != Sync::No && tail.is_none() {
+            *tail = Some(files.open_tail()?);
         }
         let mut pieces = vec![note];
         pieces.extend(out.pieces());
@@ -456,8 +460,8 @@ impl FileState {
             end.whole_offset = at;
         }
         self.appended = end;
-        match (sync, &tail.0) {
-            (Sync::Yes | Sync::AfterReport, Some((_, file))) => Ok(Some((file, files.begin_sync()?))),
+        match (sync, tail) {
+            (Sync::Yes | Sync::AfterReport, Some(file)) => Ok(Some((file, files.begin_sync()?))),
             _ => Ok(None),
         }
     }
@@ -561,7 +565,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
         let mut work = FileState::new(Some(files), FileEnd::default());
-        let mut tail = ThreadFile::default();
+        let mut tail = None;
         work.append(&mut tail, b"abc", &Out::default(), 3, false, Sync::No).unwrap();
         first_error(&mut work, &dir);
         let (_, len) = work.append(&mut tail, b"de", &Out::default(), 5, true, Sync::Yes).unwrap().unwrap();
