@@ -179,6 +179,9 @@ impl Messages {
             notice.text = notice.text().map(|range| mine.store_text(&bytes[range]));
             mine.list.push(notice);
         }
+        if list.is_empty() {
+            *self = Messages::default();
+        }
         (!mine.is_empty()).then_some(mine)
     }
 }
@@ -246,6 +249,9 @@ mod tests {
         let mine = messages.take_for(socket(1), 0).expect("two");
         assert_eq!(listed(&mine), [(1, Reason::Read, text.clone()), last]);
         assert_eq!(listed(&messages), [(2, Reason::Own, text)]);
+        // Payloads that stayed would add up to an overflow.
+        assert!(messages.take_for(socket(2), 0).is_some());
+        assert_eq!(messages.bytes(), 0);
     }
 
     #[test]
