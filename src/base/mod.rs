@@ -22,6 +22,7 @@ pub(crate) mod random;
 pub(crate) mod relocation;
 pub(crate) mod resident;
 pub(crate) mod secret;
+pub(crate) mod shrinking;
 #[cfg_attr(target_arch = "x86_64", expect(unsafe_code))]
 pub(crate) mod simd;
 #[expect(unsafe_code)]

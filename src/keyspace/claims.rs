@@ -12,6 +12,7 @@ use tracing::error;
 
 use super::hash::KeyHash;
 use super::space::Keyspace;
+use crate::base::shrinking::Shrink;
 
 /// Identifies a key by database and hash.
 type KeyId = (usize, u64);
@@ -65,6 +66,12 @@ pub(super) struct StrayAccesses {
 }
 
 impl Keyspace {
+    /// Frees the room of the keys that were lent or borrowed. Part of housekeeping.
+    pub(crate) fn shrink_loans(&mut self) {
+        self.lent.shrink_if_sparse();
+        self.claims.0.shrink_if_sparse();
+    }
+
     /// Returns whether the last command accessed a key that it had not declared. Discards the scratch keyspace that
     /// received such accesses.
     #[inline]

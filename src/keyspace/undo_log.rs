@@ -12,10 +12,9 @@
 use std::cell::RefCell;
 use std::ops::Range;
 
-use hashbrown::HashMap;
-
 use super::entry::Entry;
 use super::{BeforeImage, KeyHash, Keyspace};
+use crate::base::shrinking::Map;
 use crate::types::Object;
 use crate::types::bloom::Bloom;
 use crate::types::hash::Hash;
@@ -29,7 +28,7 @@ const BYTES_PER_SEARCHED_IMAGE: usize = 512;
 
 thread_local! {
     /// On a node with a tier, the hashes of the keys in this shard's logs, and how often each was saved.
-    static PINNED: RefCell<HashMap<u64, usize>> = RefCell::default();
+    static PINNED: RefCell<Map<u64, usize>> = RefCell::default();
 }
 
 /// Returns whether a script may have to restore parts of a key's value.

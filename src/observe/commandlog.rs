@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::base::shrinking::Shrink;
 use crate::commands::Error;
 use crate::commands::redaction::RedactedArgs;
 use crate::resp::Writer;
@@ -138,10 +139,11 @@ impl CommandLog {
         while self.entries.len() > self.max_len {
             self.entries.pop_front();
         }
+        self.entries.shrink_if_sparse();
     }
 
     pub(crate) fn reset(&mut self) {
-        self.entries.clear();
+        self.entries = VecDeque::new();
     }
 
     /// Returns a copy of the entries, oldest first, for merging with other shards' logs.

@@ -21,6 +21,8 @@ use std::time::{Duration, Instant};
 use glommio::TaskQueueHandle;
 use slab::Slab;
 
+use crate::base::shrinking::Shrink;
+
 type Work = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Task {
@@ -132,6 +134,13 @@ impl Tasks {
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) {
         let task = self.0.tasks.borrow_mut().insert(Task { work: Some(Box::pin(future)), waker: None });
         self.0.ready.borrow_mut().push_back(task);
+    }
+
+    /// Frees the room of tasks that have ended.
+    pub(crate) fn shrink(&self) {
+        self.0.tasks.borrow_mut().shrink_if_sparse();
+        self.0.ready.borrow_mut().shrink_if_sparse();
+        self.0.next_tick.borrow_mut().shrink_if_sparse();
     }
 
     /// Yields to the reactor for one full tick.

@@ -6,8 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hashbrown::HashMap;
-
 use super::context::{Kind, Settings};
 use super::execute::Input;
 use super::heap::Heap;
@@ -18,6 +16,7 @@ use super::run::{Event, Pool, Program, Run};
 use super::shebang;
 use super::vm::{Reference, Vm};
 use crate::base::random::random_u64;
+use crate::base::shrinking::Map;
 use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Proto};
 use crate::types::rng::Rng;
@@ -39,6 +38,8 @@ const MAINTENANCE_COLLECT_KB: c_int = 256;
 /// The number of garbage collection cycles needed to free all current garbage. One cycle is not enough, because the
 /// cycle in progress keeps the objects that it has already marked.
 const GC_CYCLES_TO_FREE_ALL: u8 = 2;
+/// A step that frees less may have freed only what the collector's own calls allocate.
+const MIN_COLLECTED_BYTES: usize = 4 << 10;
 /// Compiled scripts are dropped when the Lua heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The node's
 /// [`Registry`] keeps their source.
 const CACHE_DIVISOR: usize = 2;
@@ -70,10 +71,10 @@ pub(crate) struct Engine {
     heap: Rc<Heap>,
     /// The Lua state with its pool of reusable Lua threads and native stacks, created on first use.
     pool: Option<Rc<Pool>>,
-    by_sha: HashMap<Sha, CachedScript>,
-    by_body: HashMap<Arc<[u8]>, CachedScript>,
+    by_sha: Map<Sha, CachedScript>,
+    by_body: Map<Arc<[u8]>, CachedScript>,
     /// Compiled functions, by lower-case name.
-    functions: HashMap<Vec<u8>, CachedFunction>,
+    functions: Map<Vec<u8>, CachedFunction>,
     lower_case_name: Vec<u8>,
     /// The [`Registry`]'s counts of removed scripts and functions when stale compiled copies were last dropped.
     removals: u64,
@@ -92,9 +93,9 @@ impl Engine {
             registry,
             heap: Rc::new(Heap::new()),
             pool: None,
-            by_sha: HashMap::new(),
-            by_body: HashMap::new(),
-            functions: HashMap::new(),
+            by_sha: Map::default(),
+            by_body: Map::default(),
+            functions: Map::default(),
             lower_case_name: Vec::new(),
             removals: 0,
             function_removals: 0,
@@ -125,11 +126,17 @@ impl Engine {
         self.drop_removed_scripts(0);
         self.sweep_functions(0);
         pool.trim();
-        if self.heap.used() != self.maintained_bytes {
+        // A running script leaves garbage when it ends, even if it allocates nothing more.
+        if self.heap.used() != self.maintained_bytes || !pool.is_idle() {
             self.cycles_due = GC_CYCLES_TO_FREE_ALL;
         }
+        let bytes_before = self.heap.used();
         if self.cycles_due > 0 && pool.vm.collect_step(MAINTENANCE_COLLECT_KB) {
             self.cycles_due -= 1;
+        }
+        // A cycle only halves an oversized string table or stack, so cycles continue while they free memory.
+        if self.heap.used() + MIN_COLLECTED_BYTES <= bytes_before {
+            self.cycles_due = GC_CYCLES_TO_FREE_ALL;
         }
         self.heap.blocks.release_spare();
         self.maintained_bytes = self.heap.used();
@@ -246,8 +253,6 @@ impl Engine {
         if removals - self.removals > tolerated + self.by_sha.len() as u64 / SWEEP_DIVISOR {
             self.by_sha.retain(|_, cached| !cached.script.is_removed());
             self.by_body.retain(|_, cached| !cached.script.is_removed());
-            self.by_sha.shrink_to(2 * self.by_sha.len());
-            self.by_body.shrink_to(2 * self.by_body.len());
             (self.removals, self.cycles_due) = (removals, GC_CYCLES_TO_FREE_ALL);
         }
     }
@@ -263,7 +268,6 @@ impl Engine {
             self.functions.retain(|name, cached| {
                 libraries.with_function(name).is_some_and(|library| Arc::ptr_eq(library, &cached.library))
             });
-            self.functions.shrink_to(2 * self.functions.len());
             (self.function_removals, self.cycles_due) = (removals, GC_CYCLES_TO_FREE_ALL);
         }
     }

@@ -8,6 +8,7 @@
 use super::client::{Client, Connection, PauseReason};
 use super::limits::{KEEP_BUFFER_BYTES, SPARE_BUFFERS, SWEEPS_PER_FULL_PASS};
 use crate::acl::Users;
+use crate::base::shrinking::Shrink;
 use crate::base::swarm::threshold;
 use crate::base::transit::capacity_of;
 use crate::resp::Out;
@@ -104,6 +105,15 @@ impl ClientTable {
     /// Iterates over up to `limit` clients, continuing after those of the previous call.
     pub(crate) fn next_for_load_estimate(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
         next_part(&mut self.connections, &mut self.weigh_from, limit)
+    }
+
+    /// Frees the room of clients that have left. Part of housekeeping.
+    pub(crate) fn shrink(&mut self) {
+        let len = self.connections.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
+        self.connections.truncate(len);
+        self.connections.shrink_if_sparse();
+        self.to_flush.shrink_if_sparse();
+        self.continuing.shrink_if_sparse();
     }
 
     // Scheduling

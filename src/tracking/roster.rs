@@ -6,13 +6,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use hashbrown::HashSet;
-
 use super::Tracker;
+use crate::base::shrinking::Set;
 
 #[derive(Default)]
 pub(crate) struct Roster {
-    clients: Mutex<HashSet<Tracker>>,
+    clients: Mutex<Set<Tracker>>,
     removals: AtomicU64,
 }
 
@@ -22,11 +21,7 @@ impl Roster {
     }
 
     pub(crate) fn remove(&self, client: Tracker) {
-        let mut clients = self.lock();
-        clients.remove(&client);
-        if clients.is_empty() {
-            clients.shrink_to_fit();
-        }
+        self.lock().remove(&client);
         self.removals.fetch_add(1, Ordering::Release);
     }
 
@@ -39,7 +34,7 @@ impl Roster {
         self.removals.load(Ordering::Acquire)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashSet<Tracker>> {
+    fn lock(&self) -> MutexGuard<'_, Set<Tracker>> {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,10 +9,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-use hashbrown::HashMap;
-
 use super::Tracker;
 use super::settings::Interest;
+use crate::base::shrinking::Map;
 
 /// The maximum number of clients in one [`RouteCache`]. A full cache is cleared, which also drops disconnected clients.
 const MAX_CACHED_CLIENTS: usize = 16 * 1024;
@@ -29,7 +28,7 @@ pub struct Routes {
     has_any: AtomicBool,
     /// Counts the changes to `by_client`.
     version: AtomicU64,
-    by_client: RwLock<HashMap<Tracker, Route>>,
+    by_client: RwLock<Map<Tracker, Route>>,
 }
 
 impl Routes {
@@ -58,7 +57,7 @@ impl Routes {
 #[derive(Default)]
 pub struct RouteCache {
     version: u64,
-    by_client: HashMap<Tracker, Option<Route>>,
+    by_client: Map<Tracker, Option<Route>>,
 }
 
 impl RouteCache {
@@ -70,7 +69,7 @@ impl RouteCache {
         // Read the version before the route, so that an outdated route is never cached under a newer version.
         let version = routes.version.load(Ordering::Acquire);
         if version != self.version || self.by_client.len() >= MAX_CACHED_CLIENTS {
-            *self = RouteCache { version, by_client: HashMap::new() };
+            *self = RouteCache { version, by_client: Map::default() };
         }
         *self.by_client.entry(client).or_insert_with(|| routes.get(client))
     }

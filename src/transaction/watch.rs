@@ -7,9 +7,10 @@
 
 use std::ops::Range;
 
+use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
-use hashbrown::{HashMap, HashTable};
 
+use crate::base::shrinking::Map;
 use crate::keyspace::KeyHash;
 
 /// A key that a client watches.
@@ -91,7 +92,7 @@ pub(crate) struct MovedVersions {
 /// The watched keys of one shard. Its size is bounded by the clients' watch lists.
 #[derive(Default)]
 pub(crate) struct WatchTable {
-    keys: HashMap<(usize, u16, u64), Version>,
+    keys: Map<(usize, u16, u64), Version>,
     last: u64,
 }
 
@@ -142,7 +143,7 @@ impl WatchTable {
 
     /// Removes and returns the versions of the keys in these slots.
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> MovedVersions {
-        MovedVersions { keys: self.keys.extract_if(|(_, slot, _), _| slots.contains(slot)).collect(), last: self.last }
+        MovedVersions { keys: self.keys.extract_if(|(_, slot, _), _| slots.contains(slot)), last: self.last }
     }
 
     /// Adds versions from another shard. Future versions are higher than any that either shard has issued.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use hashbrown::HashMap;
+use crate::base::shrinking::Map;
 
 #[derive(Debug, Default)]
 pub(crate) struct PrefixMap<V> {
     /// None of the inner maps is empty.
-    by_length: BTreeMap<usize, HashMap<Box<[u8]>, V>>,
+    by_length: BTreeMap<usize, Map<Box<[u8]>, V>>,
 }
 
 impl<V: Default> PrefixMap<V> {
@@ -16,7 +16,7 @@ impl<V: Default> PrefixMap<V> {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.by_length.values().map(HashMap::len).sum()
+        self.by_length.values().map(|entries| entries.len()).sum()
     }
 
     pub(crate) fn get_mut(&mut self, prefix: &[u8]) -> Option<&mut V> {

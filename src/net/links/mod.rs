@@ -11,7 +11,6 @@
 //!   ends if a late answer shows that the name has moved.
 //! - At most [`Target::max_unsent_bytes`] are queued while a send is in flight.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -25,6 +24,7 @@ use super::connection::{Endpoints, endpoints, prepare_tcp};
 use super::known_names::{KnownNames, Proof};
 use super::resolver::{self, Lookup, Resolver};
 use super::tls;
+use crate::base::shrinking::Map;
 use crate::resp::Out;
 use crate::runtime::{Detached, Event, Io, SocketId};
 
@@ -73,7 +73,7 @@ pub(crate) struct Links {
     /// The [`Io::watch`] token of the resolver's descriptor. An [`Event::Readable`] with it means that a name lookup
     /// has finished.
     token: u32,
-    links: HashMap<SocketId, Link>,
+    links: Map<SocketId, Link>,
     lookup: Lookup,
     uses_last_answers: bool,
     /// The resolver, created when the first name is looked up.
@@ -86,7 +86,7 @@ impl Links {
     pub(crate) fn new(token: u32) -> Links {
         Links {
             token,
-            links: HashMap::new(),
+            links: Map::default(),
             lookup: resolver::resolve_with_system,
             uses_last_answers: true,
             resolver: None,
@@ -238,7 +238,7 @@ impl Links {
 
     /// Fails the links whose name resolution has timed out. Call this periodically.
     pub(crate) fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
-        for (id, link) in &mut self.links {
+        for (id, link) in self.links.iter_mut() {
             if let Stage::Resolving(since) = link.stage
                 && now.saturating_duration_since(since) >= RESOLVE_TIMEOUT
             {

@@ -12,7 +12,6 @@
 
 mod relay;
 
-use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -22,6 +21,7 @@ use tracing::warn;
 use super::limits::{HALF_CLOSED_WAIT, MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
 use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
 use crate::acl::member::{accepts_reply, greeting};
+use crate::base::shrinking::Map;
 use crate::config::PrimaryAddress;
 use crate::control::group::describe_refusal;
 use crate::net::{self, Links, Target};
@@ -76,7 +76,7 @@ pub(super) struct PrimaryPort {
     waiting: Vec<Caller>,
     next_retry: Instant,
     links: Links,
-    attempts: HashMap<SocketId, Attempt>,
+    attempts: Map<SocketId, Attempt>,
     relays: Relays,
     warned: Option<Instant>,
 }
@@ -90,7 +90,7 @@ impl PrimaryPort {
             waiting: Vec::new(),
             next_retry: Instant::now(),
             links: Links::new(DNS_RESOLVED_TOKEN),
-            attempts: HashMap::new(),
+            attempts: Map::default(),
             relays: Relays::default(),
             warned: None,
         }

@@ -7,7 +7,6 @@
 //! - This member ends a relay by ending the primary's input. The primary then sends its last replies and empties the
 //!   client's cache, which a relay cannot do within TLS. Only a deadline cuts a relay off.
 
-use std::collections::HashMap;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -15,6 +14,7 @@ use std::time::{Duration, Instant};
 use slab::Slab;
 use socket2::SockRef;
 
+use crate::base::shrinking::{Map, Shrink};
 use crate::net::tls;
 use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
@@ -105,7 +105,7 @@ impl Relay {
 pub(super) struct Relays {
     relays: Slab<Relay>,
     /// The relay of each socket.
-    keys: HashMap<SocketId, usize>,
+    keys: Map<SocketId, usize>,
 }
 
 impl Relays {
@@ -179,6 +179,7 @@ impl Relays {
 
     fn close(&mut self, io: &mut PortIo, key: usize) {
         let Relay { client, primary, .. } = self.relays.remove(key);
+        self.relays.shrink_if_sparse();
         for side in std::iter::once(client).chain(primary) {
             self.keys.remove(&side.socket);
             io.close(side.socket);

@@ -16,7 +16,6 @@ mod commands;
 mod session;
 mod topology;
 
-use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,6 +26,7 @@ use super::limits::{
 };
 use super::{Env, PortIo};
 use crate::acl::{Denial, Reason};
+use crate::base::shrinking::Map;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::net::{self, Endpoints, tls};
@@ -165,7 +165,7 @@ impl Connection {
 
 pub(super) struct SentinelPort {
     sentinel: Sentinel,
-    connections: HashMap<SocketId, Connection>,
+    connections: Map<SocketId, Connection>,
     last_id: u64,
     /// When the current election counts as failed.
     election_deadline: Option<Instant>,
@@ -176,7 +176,7 @@ impl SentinelPort {
     pub(super) fn new(config: &Config, node_commands: Arc<Commands>) -> SentinelPort {
         SentinelPort {
             sentinel: Sentinel::new(config, node_commands),
-            connections: HashMap::new(),
+            connections: Map::default(),
             last_id: 0,
             election_deadline: None,
         }

@@ -64,6 +64,9 @@ pub(super) trait Driver {
 
     /// Returns how many times the kernel was entered.
     fn enters(&self) -> u64;
+
+    /// Frees the room that a burst has left in the driver's queues.
+    fn shrink(&mut self);
 }
 
 /// The buffers that hold received bytes until the executor's service has processed them.

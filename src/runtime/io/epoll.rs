@@ -24,6 +24,7 @@ use socket2::SockRef;
 use super::driver::{Buffers, Completed, Driver};
 use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
+use crate::base::shrinking::Shrink;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, ACCEPTS_PER_TICK, READY_EVENTS};
 use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
@@ -540,5 +541,10 @@ impl Driver for Epoll {
 
     fn enters(&self) -> u64 {
         self.waits
+    }
+
+    fn shrink(&mut self) {
+        self.due.shrink_if_sparse();
+        self.to_send.shrink_if_sparse();
     }
 }

@@ -5,6 +5,7 @@ use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 use slab::Slab;
 
 use super::{SharedListeners, SocketId};
+use crate::base::shrinking::Shrink;
 use crate::runtime::descriptor;
 use crate::runtime::socket::Socket;
 
@@ -92,6 +93,10 @@ impl SocketTable {
     /// Removes a socket. The caller becomes the owner of its descriptor.
     pub(super) fn remove(&mut self, id: SocketId) -> Socket {
         self.sockets.remove(id.index as usize)
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.sockets.shrink_if_sparse();
     }
 
     /// Shuts down all connections.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 
 use super::{AnyDriver, Driver, Event, Io, Pending, SocketId, ask};
+use crate::base::shrinking::Shrink;
 use crate::resp::Out;
 use crate::runtime::descriptor::unread_bytes;
 use crate::runtime::socket::{ReceiveStep, Receiving};
@@ -206,6 +207,13 @@ impl<M> Io<M> {
             socket.send(out, quiet);
             ask!(&mut self.kernel, driver => driver.send(id, socket));
         }
+    }
+
+    /// Frees the room of sockets that have been closed.
+    pub(crate) fn shrink(&mut self) {
+        self.open.shrink();
+        self.pending.shrink_if_sparse();
+        ask!(&mut self.kernel, driver => driver.shrink());
     }
 
     /// Frees the memory cached for the socket's next send.

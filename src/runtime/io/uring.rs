@@ -14,6 +14,7 @@ use super::driver::{Buffers, Completed, Driver};
 use super::idle::{self, SleepRate};
 use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
+use crate::base::shrinking::Shrink;
 use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use crate::runtime::mailbox::NO_RING;
@@ -612,5 +613,11 @@ impl Driver for Uring {
 
     fn enters(&self) -> u64 {
         self.ring.enters
+    }
+
+    fn shrink(&mut self) {
+        self.starved.shrink_if_sparse();
+        self.ended.shrink_if_sparse();
+        self.early.shrink_if_sparse();
     }
 }

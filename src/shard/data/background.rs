@@ -199,6 +199,21 @@ impl Shard {
         self.sequenced.trim(self.client_memory.is_tight());
     }
 
+    /// Frees the room that a burst has left in the lists that are reused in every tick.
+    fn shrink_lists(&mut self, io: &mut ShardIo) {
+        io.shrink();
+        self.clients.shrink();
+        self.data.keyspace.shrink_loans();
+        if let Some(borrowed) = &mut self.data.borrowed {
+            borrowed.shrink_loans();
+        }
+        self.transactions.shrink();
+        self.questions.shrink();
+        if let Some((_, tasks)) = self.env.executor() {
+            tasks.shrink();
+        }
+    }
+
     fn housekeep(&mut self, io: &mut ShardIo) {
         self.env.now = self.env.shared.clock.read();
         self.metrics.stats.sample_rates(clock::steady_us());
@@ -212,6 +227,7 @@ impl Shard {
         }
         self.pubsub.maintain(&self.env);
         io.free_idle_mailboxes();
+        self.shrink_lists(io);
         self.data.maintain_eviction_policy(&self.env);
         self.data.update_miss_ratio(&self.env);
         self.data.keyspace.maintain_usage(self.env.now.steady_ms);

@@ -10,12 +10,12 @@
 
 use std::time::Instant;
 
-use hashbrown::HashMap;
 use tracing::{debug, warn};
 
 use super::places::parse_cursor;
 use super::{Failover, PrimaryView, uses_primary_port};
 use crate::acl::member::{accepts_reply, greeting, user_digest};
+use crate::base::shrinking::Map;
 use crate::base::transit;
 use crate::config::PrimaryAddress;
 use crate::net::{Links, Target};
@@ -34,14 +34,14 @@ const RESOLVER_TOKEN: u32 = 4;
 pub(crate) struct ClientLinks {
     net: Links,
     /// The client of each link.
-    clients: HashMap<SocketId, SocketId>,
+    clients: Map<SocketId, SocketId>,
     /// The start of the last window in which a refusal was logged.
     warned_ms: u64,
 }
 
 impl Default for ClientLinks {
     fn default() -> ClientLinks {
-        ClientLinks { net: Links::new(RESOLVER_TOKEN), clients: HashMap::new(), warned_ms: 0 }
+        ClientLinks { net: Links::new(RESOLVER_TOKEN), clients: Map::default(), warned_ms: 0 }
     }
 }
 

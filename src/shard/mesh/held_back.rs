@@ -16,8 +16,7 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashMap;
-
+use crate::base::shrinking::Map;
 use crate::resp::Args;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::session::batch::{Batch, Origin, Request};
@@ -130,7 +129,7 @@ impl HeldBack {
 /// their replies in memory.
 #[derive(Default)]
 pub(crate) struct StalledClients {
-    clients: HashMap<(ExecutorId, SocketId), Box<Batch>>,
+    clients: Map<(ExecutorId, SocketId), Box<Batch>>,
 }
 
 impl StalledClients {

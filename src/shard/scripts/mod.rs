@@ -110,6 +110,7 @@ impl Scripts {
     /// Frees unused interpreter state. Part of housekeeping.
     pub(super) fn maintain(&mut self) {
         self.engine.maintain();
+        self.pending.shrink();
         self.expectations.forget_idle();
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use slab::Slab;
 
 use super::long::Stage;
+use crate::base::shrinking::Shrink;
 use crate::commands::{Error, Outcome};
 use crate::resp::OwnedArgs;
 use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
@@ -57,6 +58,10 @@ pub(super) struct PendingScripts(Slab<Status>);
 impl PendingScripts {
     pub(super) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.0.shrink_if_sparse();
     }
 
     pub(super) fn insert(&mut self, status: Status) -> usize {

@@ -14,9 +14,8 @@
 use std::mem::take;
 use std::sync::atomic::Ordering::SeqCst;
 
-use hashbrown::HashSet;
-
 use super::Transactions;
+use crate::base::shrinking::Set;
 use crate::base::swarm::rare_path;
 use crate::commands::{Command, Handler, Server};
 use crate::keyspace::{ChangeKind, Hasher, KeyHash, Keyspace};
@@ -36,7 +35,7 @@ use crate::transaction::waiters::KeyId;
 #[derive(Default)]
 pub(super) struct DueMoves {
     /// This shard's keys that are the sources of due moves.
-    sources: HashSet<KeyId>,
+    sources: Set<KeyId>,
     /// The holds that this shard releases once `sources` is empty.
     holds: u32,
     /// The delayed clients, each with the period whose end it awaits.

@@ -7,6 +7,7 @@ use slab::Slab;
 
 use super::due_moves::{hold_until_check_in, may_wake_move};
 use super::runs::Run;
+use crate::base::shrinking::Shrink;
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::Change;
@@ -104,6 +105,11 @@ pub(crate) struct InProgress {
 impl InProgress {
     pub(super) fn len(&self) -> usize {
         self.slab.len()
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.slab.shrink_if_sparse();
+        self.ready.shrink_if_sparse();
     }
 
     /// Adds a transaction. Returns its number and its first actions.

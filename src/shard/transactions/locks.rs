@@ -5,9 +5,8 @@
 //! - `Gates::locks` is set whenever a command can run while the table is not idle.
 //! - No lock is granted on a key that a bundle of sequenced commands has yet to use (`shard/sequenced/`).
 
-use hashbrown::HashMap;
-
 use super::busy::BusyScript;
+use crate::base::shrinking::{Map, Shrink};
 use crate::commands::{Command, Outcome};
 use crate::keyspace::Hasher;
 use crate::observe::stats::Counters;
@@ -61,9 +60,9 @@ pub(crate) struct Locks {
     granted: Vec<(Ticket, Waiter)>,
     /// The lock tickets of waiting transaction requests, by requesting shard and transaction number, so that they can
     /// be cancelled.
-    check_outs: HashMap<(usize, usize), Ticket>,
+    check_outs: Map<(usize, usize), Ticket>,
     /// The locks of busy scripts and of the work that waits for them. Such work may wait for several scripts.
-    busy: HashMap<Ticket, Vec<BusyScript>>,
+    busy: Map<Ticket, Vec<BusyScript>>,
     /// Jobs that need all keys of this shard and wait for a long script to end. They stay outside the lock table, so
     /// that other commands do not queue after them. See [`whole_node`](super::whole_node).
     deferred: Vec<(Claims, Job)>,
@@ -74,6 +73,12 @@ pub(crate) struct Locks {
 }
 
 impl Locks {
+    pub(super) fn shrink(&mut self) {
+        self.table.shrink();
+        self.granted.shrink_if_sparse();
+        self.delayed.shrink_if_sparse();
+    }
+
     pub(super) fn new(table: LockTable<Waiter>, incoming: Incoming) -> Locks {
         Locks { table, incoming, ..Locks::default() }
     }

@@ -96,6 +96,12 @@ impl Transactions {
         }
     }
 
+    /// Frees the room of transactions that have ended. Part of housekeeping.
+    pub(super) fn shrink(&mut self) {
+        self.locks.shrink();
+        self.in_progress.shrink();
+    }
+
     /// Returns the lock table, for queries.
     #[inline]
     pub(super) fn lock_table(&self) -> &LockTable<Waiter> {

@@ -13,12 +13,11 @@
 
 use std::collections::BTreeMap;
 
-use hashbrown::HashSet;
-
 use super::blocked_clients::blocked_command_of;
 use super::in_progress::Work;
 use super::whole_node::WholeNodeLock;
 use super::{Transactions, Transactor};
+use crate::base::shrinking::Set;
 use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
@@ -43,7 +42,7 @@ pub(crate) struct PostponedQueue {
     /// The postponed work, by arrival number. The numbers come from the same sequence as this shard's lock requests.
     waiting: BTreeMap<u64, Postponed>,
     /// The connections that have postponed commands, with their shards.
-    senders: HashSet<(usize, SocketId)>,
+    senders: Set<(usize, SocketId)>,
 }
 
 impl PostponedQueue {
@@ -67,7 +66,9 @@ impl PostponedQueue {
 
     /// Postpones a batch until the client pause ends. `arrival` is its place in the order of lock requests.
     pub(super) fn add_batch(&mut self, arrival: u64, from: usize, batch: Box<Batch>) {
-        self.senders.extend(batch.requests.iter().map(|request| (from, request.origin.socket)));
+        for request in &batch.requests {
+            self.senders.insert((from, request.origin.socket));
+        }
         self.waiting.insert(arrival, Postponed::Commands { from, batch });
     }
 }

@@ -6,11 +6,10 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::{HashMap, HashSet};
-
 use super::Transactions;
 use super::due_moves::DueMoves;
 use super::locks::{Locks, Waiter};
+use crate::base::shrinking::{Map, Set};
 use crate::keyspace::{KeyHash, Keyspace, Kind};
 use crate::observe::stats::Counters;
 use crate::shard::Env;
@@ -24,16 +23,16 @@ use crate::transaction::waiters::{KeyId, WaiterTable};
 #[derive(Default)]
 pub(super) struct ReadyKeys {
     /// For each key whose blocked clients are being served, the lock that is held meanwhile.
-    locks: HashMap<KeyId, Ticket>,
+    locks: Map<KeyId, Ticket>,
     /// For each lock, the number of keys whose blocked clients are being served under it.
-    rounds_of: HashMap<Ticket, usize>,
+    rounds_of: Map<Ticket, usize>,
     /// The keys whose next blocked client can be served now. After a local client is served, the same key continues
     /// before the next one. Several keys filled by one MULTI block are thus drained one after the other, as in Redis.
     ready: VecDeque<KeyId>,
     /// Keys that have data for blocked clients, but are still locked by the transaction that wrote them.
     unclaimed: OrderedKeySet,
     /// Keys whose lock has been requested for a round.
-    queued: HashSet<KeyId>,
+    queued: Set<KeyId>,
     /// Keys that received data for blocked clients during a client pause.
     parked: OrderedKeySet,
 }
@@ -42,7 +41,7 @@ pub(super) struct ReadyKeys {
 #[derive(Default)]
 struct OrderedKeySet {
     list: Vec<KeyId>,
-    known: HashSet<KeyId>,
+    known: Set<KeyId>,
 }
 
 impl OrderedKeySet {

@@ -15,12 +15,11 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashMap;
-
 use super::in_progress::Work;
 use super::read_ahead::ReadAhead;
 use super::{Transactions, Transactor};
 use crate::base::clock;
+use crate::base::shrinking::Map;
 use crate::base::swarm::{rare_path, threshold};
 use crate::keyspace::Keyspace;
 use crate::runtime::SocketId;
@@ -100,7 +99,7 @@ impl Queue {
 #[derive(Default)]
 pub(crate) struct Runs {
     /// The work that waits for a transaction, by [`Plan::fingerprint`].
-    queues: HashMap<u64, Queue>,
+    queues: Map<u64, Queue>,
     /// The queues without a transaction.
     unserved: VecDeque<u64>,
     /// The transactions whose latest command has ended.

@@ -23,6 +23,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::summary::LockSummary;
+use crate::base::shrinking::Shrink;
 use crate::base::transit::{Transit, capacity_of};
 
 #[cfg(test)]
@@ -594,6 +595,22 @@ impl<W> LockTable<W> {
         requests.iter_mut().enumerate().for_each(|(index, request)| resolve(index as u32, request));
     }
 
+    /// Frees the room that the current requests do not need. Part of housekeeping, because the table fills and empties
+    /// within a tick.
+    pub(crate) fn shrink(&mut self) {
+        self.keys.shrink_if_sparse();
+        if self.is_idle() {
+            self.forget_requests();
+        }
+        self.count();
+    }
+
+    fn forget_requests(&mut self) {
+        self.requests = Vec::new();
+        self.free = Vec::new();
+        self.listed = 0;
+    }
+
     /// Frees the excess capacity of an idle table. Old tickets stay invalid, because arrival numbers keep increasing.
     fn shrink_when_idle(&mut self) {
         debug_assert!(self.keys.is_empty() && self.whole.is_empty() && self.waiting == 0);
@@ -601,9 +618,7 @@ impl<W> LockTable<W> {
             self.keys.shrink_to(RETAINED_CAPACITY);
         }
         if self.requests.len() > RETAINED_CAPACITY {
-            self.requests = Vec::new();
-            self.free = Vec::new();
-            self.listed = 0;
+            self.forget_requests();
         }
     }
 }

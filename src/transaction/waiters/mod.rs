@@ -19,9 +19,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use hashbrown::{HashMap, HashSet};
-
 use super::summary::LockSummary;
+use crate::base::shrinking::{Map, Set};
 use crate::commands::blocking::{ValueView, WakeCondition};
 use crate::keyspace::{KeyHash, Kind};
 use crate::runtime::SocketId;
@@ -146,12 +145,12 @@ impl MovedQueue {
 
 #[derive(Default)]
 pub(crate) struct WaiterTable {
-    queues: HashMap<KeyId, Queue>,
+    queues: Map<KeyId, Queue>,
     /// For each waiter, the queues that it is in and its arrival number in each.
-    positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
+    positions: Map<Waiter, Vec<(KeyId, u64)>>,
     arrivals: u64,
     /// The keys whose queue has had a waiter with [`WakeCondition::ForClaim`] since [`Self::timed_keys`] last ran.
-    timed: HashSet<KeyId>,
+    timed: Set<KeyId>,
     /// Has a mark for each queue.
     summary: Arc<LockSummary>,
 }
@@ -295,7 +294,7 @@ impl WaiterTable {
     /// its waiters.
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
-        let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
+        let taken: Vec<MovedQueue> = taken.into_iter().map(|(name, queue)| MovedQueue { name, queue }).collect();
         taken.iter().for_each(|moved| self.summary.mark_awaited(moved.name.hash, -1));
         if !taken.is_empty() {
             self.positions.retain(|_, places| {

@@ -5,7 +5,6 @@
 //! - Every link of the state machine has exactly one socket here.
 //! - The actions that an event causes are carried out in the same tick.
 
-use std::collections::HashMap;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -17,6 +16,7 @@ use super::screen::inquiry::Inquiries;
 use super::spool::Spools;
 use super::{Action, Event, FailoverRequest, LinkId, Primary, ReplicaHandshake, Settings, WaitFor};
 use crate::base::clock;
+use crate::base::shrinking::Map;
 use crate::base::transit::{Headroom, SMALL_BYTES, Transit};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::barriers::Barriers;
@@ -63,13 +63,13 @@ pub(crate) struct PrimarySide {
     headroom: Headroom,
     headroom_read_ms: u64,
     started: Instant,
-    sockets: HashMap<SocketId, LinkId>,
-    links: HashMap<LinkId, SocketId>,
+    sockets: Map<SocketId, LinkId>,
+    links: Map<LinkId, SocketId>,
     /// The links that have yet to come online.
     joining: Vec<LinkId>,
     inquiries: Inquiries,
     /// The pending waits for replica acknowledgements, by the ID that the state machine uses for them.
-    waiting: HashMap<u64, WaitRequester>,
+    waiting: Map<u64, WaitRequester>,
     next_wait: u64,
     /// The ID of the snapshot that has been requested but that the shards have not started yet.
     pending_cut: Option<u64>,
@@ -94,11 +94,11 @@ impl PrimarySide {
             headroom: Headroom::now(),
             headroom_read_ms: 0,
             started: Instant::now(),
-            sockets: HashMap::new(),
-            links: HashMap::new(),
+            sockets: Map::default(),
+            links: Map::default(),
             joining: Vec::new(),
             inquiries: Inquiries::new(),
-            waiting: HashMap::new(),
+            waiting: Map::default(),
             next_wait: 0,
             pending_cut: None,
             outcome_after_cut: None,

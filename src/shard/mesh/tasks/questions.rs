@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use slab::Slab;
 
+use crate::base::shrinking::Shrink;
 use crate::observe::crash;
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
@@ -24,6 +25,10 @@ pub(crate) struct Questions {
 }
 
 impl Questions {
+    pub(crate) fn shrink(&mut self) {
+        self.waiting.shrink_if_sparse();
+    }
+
     /// Passes an answer to the task that asked.
     pub(crate) fn deliver(&mut self, token: usize, value: Box<dyn Any + Send>) {
         if let Some(question) = self.waiting.try_remove(token) {

@@ -3,8 +3,7 @@
 //! The client's shard removes it from the node's [`Roster`]. Every shard then sweeps its table once, in bounded steps.
 //! One sweep serves all the clients that were removed before it began.
 
-use hashbrown::HashMap;
-
+use crate::base::shrinking::Map;
 use crate::tracking::{Cursor, Roster, Table, Tracker};
 
 /// How long the reads stay. As in Redis, a client that turns tracking off and on again is still notified of them.
@@ -17,7 +16,7 @@ const SWEEP_VISITS_PER_ROUND: usize = 25_000;
 #[derive(Default)]
 pub(super) struct Departures {
     /// This shard's clients that have stopped tracking, each with the end of its grace period.
-    leaving: HashMap<Tracker, u64>,
+    leaving: Map<Tracker, u64>,
     /// [`Roster::removals`] when the last sweep began.
     swept_removals: u64,
     /// The position of the running sweep.
@@ -47,7 +46,6 @@ impl Departures {
         for (client, _) in self.leaving.extract_if(|_, end_ms| *end_ms <= now_ms) {
             roster.remove(client);
         }
-        self.leaving.shrink_to_fit();
     }
 
     /// Runs one step of a sweep, if one is running or due.
@@ -58,7 +56,7 @@ impl Departures {
         }
         let Some(cursor) = self.cursor else { return };
         // An answer holds for one step only. Afterwards the client may track again, and add new reads.
-        let mut answers = HashMap::new();
+        let mut answers = Map::default();
         let is_listed = |client| *answers.entry(client).or_insert_with(|| roster.contains(client));
         self.cursor = table.sweep(cursor, SWEEP_VISITS_PER_ROUND, is_listed);
     }
