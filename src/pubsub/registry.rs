@@ -1,19 +1,19 @@
-//! The subscriptions of one shard's clients, and the counts that the other shards have announced.
+//! The subscriptions of one shard's clients, and its copy of the node's directory.
 //!
 //! Invariants
-//! - A client is among a topic's subscribers exactly when the topic is among the client's subscriptions.
-//! - A topic's count for this shard equals the number of its local subscribers.
-//! - Every topic has a non-zero count, and every known client has a subscription.
+//! - A client is among a name's subscribers exactly when the name is among the client's subscriptions.
+//! - Every name has a subscriber, and every known client has a subscription.
+//! - The copy includes all that this shard has announced.
 
-use std::iter;
+use smallvec::SmallVec;
 
-use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
-
-use super::Audience;
+use super::directory::{Announcement, Directory, Reach};
+use super::{Audience, Name, SharedDirectory};
+use crate::base::shrinking::Map;
 use crate::runtime::{ExecutorId, SocketId};
-use crate::types::glob::{self, Case};
-use crate::types::prefix_map::PrefixMap;
+
+/// The memory of a subscription's entries in three tables, and of its name's reference counts.
+const BYTES_PER_SUBSCRIPTION: usize = 136;
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -29,7 +29,7 @@ impl Kind {
     pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 }
 
-/// A subscriber joining or leaving on another shard.
+/// A subscriber joining or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Joined,
@@ -67,19 +67,16 @@ struct Subscriber {
     socket: SocketId,
 }
 
+/// The local subscribers of a name, in ascending order of their numbers.
+type Subscribers = SmallVec<[Subscriber; 1]>;
+
 /// A channel or pattern with at least one subscriber.
-pub(crate) struct Topic {
-    /// The local subscribers, in ascending order of their numbers.
-    subscribers: Vec<Subscriber>,
-    /// The number of subscribers on each shard.
-    counts: Box<[u32]>,
+pub(crate) struct Topic<'a> {
+    subscribers: &'a [Subscriber],
+    pub reach: &'a Reach,
 }
 
-impl Topic {
-    fn new(shards: usize) -> Topic {
-        Topic { subscribers: Vec::new(), counts: vec![0; shards].into() }
-    }
-
+impl Topic<'_> {
     /// Returns the local subscribers in subscription order.
     pub(crate) fn subscribers(&self) -> impl ExactSizeIterator<Item = SocketId> + '_ {
         self.subscribers.iter().map(|subscriber| subscriber.socket)
@@ -89,194 +86,96 @@ impl Topic {
     pub(crate) fn subscribers_in(&self, audience: Audience) -> impl Iterator<Item = SocketId> + '_ {
         self.subscribers.iter().filter(move |each| each.since <= audience).map(|each| each.socket)
     }
-
-    /// Returns the number of subscribers on each shard.
-    pub(crate) fn counts(&self) -> &[u32] {
-        &self.counts
-    }
-
-    fn is_unused(&self) -> bool {
-        self.counts.iter().all(|count| *count == 0)
-    }
 }
 
-type Topics = HashMap<Bytes, Topic>;
-
-/// The subscriptions of one client. Each name maps to a sequence number that gives the order of subscribing.
+/// The subscriptions of one client.
 #[derive(Default)]
 struct Subscriptions {
-    channels: HashMap<Bytes, u64>,
-    patterns: HashMap<Bytes, u64>,
-    shard_channels: HashMap<Bytes, u64>,
+    /// Indexed by [`Kind`]. Each name maps to a sequence number that gives the order of subscribing.
+    numbers: [Map<Name, u64>; Kind::ALL.len()],
     name_bytes: usize,
 }
 
 impl Subscriptions {
-    fn of(&self, kind: Kind) -> &HashMap<Bytes, u64> {
-        match kind {
-            Kind::Channel => &self.channels,
-            Kind::Pattern => &self.patterns,
-            Kind::ShardChannel => &self.shard_channels,
-        }
-    }
-
-    fn of_mut(&mut self, kind: Kind) -> &mut HashMap<Bytes, u64> {
-        match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => &mut self.patterns,
-            Kind::ShardChannel => &mut self.shard_channels,
-        }
-    }
-
     fn counts(&self) -> Counts {
-        Counts {
-            channels: self.channels.len(),
-            patterns: self.patterns.len(),
-            shard_channels: self.shard_channels.len(),
-        }
+        let [channels, patterns, shard_channels] = Kind::ALL.map(|kind| self.numbers[kind as usize].len());
+        Counts { channels, patterns, shard_channels }
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Registry {
     here: ExecutorId,
-    shards: usize,
-    channels: Topics,
-    patterns: Topics,
-    /// The names in `patterns`, by their literal prefixes.
-    patterns_by_prefix: PrefixMap<HashSet<Bytes>>,
-    shard_channels: Topics,
-    clients: HashMap<SocketId, Subscriptions>,
+    /// Indexed by [`Kind`].
+    subscribers: [Map<Name, Subscribers>; Kind::ALL.len()],
+    clients: Map<SocketId, Subscriptions>,
     /// The sequence number for the next subscription. These numbers give the order of subscribing.
     next: u64,
+    directory: Directory,
+    /// The announcements that `directory` includes, apart from this shard's later ones.
+    audience: Audience,
 }
 
 impl Registry {
-    /// Creates the registry of shard `here` in a node with `shards` shards.
-    pub(crate) fn new(here: ExecutorId, shards: usize) -> Registry {
-        Registry {
-            here,
-            shards,
-            channels: Topics::default(),
-            patterns: Topics::default(),
-            patterns_by_prefix: PrefixMap::default(),
-            shard_channels: Topics::default(),
-            clients: HashMap::default(),
-            next: 0,
-        }
+    pub(crate) fn new(here: ExecutorId) -> Registry {
+        Registry { here, ..Registry::default() }
     }
 
-    /// Grows the number of shards. The new shards have no subscribers.
-    pub(crate) fn set_shards(&mut self, shards: usize) {
-        self.shards = shards;
-        for topic in
-            [&mut self.channels, &mut self.patterns, &mut self.shard_channels].into_iter().flat_map(Topics::values_mut)
-        {
-            topic.counts = topic.counts.iter().copied().chain(iter::repeat(0)).take(shards).collect();
-        }
-    }
+    // Clients of this shard. The caller announces each change.
 
-    fn topics(&self, kind: Kind) -> &Topics {
-        match kind {
-            Kind::Channel => &self.channels,
-            Kind::Pattern => &self.patterns,
-            Kind::ShardChannel => &self.shard_channels,
-        }
-    }
-
-    fn topics_mut(&mut self, kind: Kind) -> &mut Topics {
-        match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => &mut self.patterns,
-            Kind::ShardChannel => &mut self.shard_channels,
-        }
-    }
-
-    fn topic_or_new(&mut self, kind: Kind, name: Bytes) -> &mut Topic {
-        if kind == Kind::Pattern && !self.patterns.contains_key(&name) {
-            self.patterns_by_prefix.get_or_default(glob::literal_prefix(&name)).insert(name.clone());
-        }
-        let shards = self.shards;
-        self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards))
-    }
-
-    fn remove_topic(&mut self, kind: Kind, name: &[u8]) {
-        self.topics_mut(kind).remove(name);
-        if kind == Kind::Pattern
-            && let prefix = glob::literal_prefix(name)
-            && let Some(patterns) = self.patterns_by_prefix.get_mut(prefix)
-        {
-            patterns.remove(name);
-            if patterns.is_empty() {
-                self.patterns_by_prefix.remove(prefix);
-            }
-        }
-    }
-
-    // Clients of this shard
-
-    /// Subscribes a client. Returns false if it was already subscribed.
-    pub(crate) fn subscribe(&mut self, kind: Kind, name: Bytes, client: SocketId) -> bool {
+    /// Subscribes a client, and returns the name to announce. Returns `None` if it was already subscribed.
+    pub(crate) fn subscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> Option<Name> {
+        let name = self.directory.get(kind, name).map_or_else(|| name.into(), |(known, _)| known.clone());
         let number = self.next;
         let subscriptions = self.clients.entry(client).or_default();
-        if subscriptions.of_mut(kind).try_insert(name.clone(), number).is_err() {
-            return false;
-        }
+        subscriptions.numbers[kind as usize].try_insert(name.clone(), number).ok()?;
         subscriptions.name_bytes += name.len();
         self.next += 1;
-        let here = self.here;
-        let topic = self.topic_or_new(kind, name);
-        topic.subscribers.push(Subscriber { number, since: Audience::default(), socket: client });
-        topic.counts[here] += 1;
-        true
+        let subscriber = Subscriber { number, since: Audience::default(), socket: client };
+        self.subscribers[kind as usize].entry(name.clone()).or_default().push(subscriber);
+        Some(name)
     }
 
-    /// Excludes the newest subscriber of a topic from the audiences before `since`.
+    /// Excludes the newest subscriber of a name from the audiences before `since`.
     pub(crate) fn date_newest(&mut self, kind: Kind, name: &[u8], since: Audience) {
-        if let Some(newest) = self.topics_mut(kind).get_mut(name).and_then(|topic| topic.subscribers.last_mut()) {
+        if let Some(newest) = self.subscribers[kind as usize].get_mut(name).and_then(|all| all.last_mut()) {
             newest.since = since;
         }
     }
 
-    /// Removes a subscription. Returns whether it existed.
-    pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> bool {
-        let Some(subscriptions) = self.clients.get_mut(&client) else { return false };
-        let Some(number) = subscriptions.of_mut(kind).remove(name) else { return false };
+    /// Removes a subscription, and returns the name to announce. Returns `None` if it did not exist.
+    pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> Option<Name> {
+        let subscriptions = self.clients.get_mut(&client)?;
+        let (name, number) = subscriptions.numbers[kind as usize].remove_entry(name)?;
         subscriptions.name_bytes -= name.len();
         if subscriptions.counts().total() == 0 {
             self.clients.remove(&client);
         }
-        self.remove_subscriber(kind, name, number);
-        true
+        self.remove_subscriber(kind, &name, number);
+        Some(name)
     }
 
-    /// Removes and returns all subscriptions of a client.
-    pub(crate) fn unsubscribe_all(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
-        let Some(subscriptions) = self.clients.remove(&client) else { return Vec::new() };
-        let mut left = Vec::with_capacity(subscriptions.counts().total());
-        for kind in Kind::ALL {
-            for (name, number) in subscriptions.of(kind) {
-                self.remove_subscriber(kind, name, *number);
-                left.push((kind, name.clone()));
-            }
-        }
-        left
+    /// Removes all subscriptions of a client, and returns the names of each kind.
+    pub(crate) fn unsubscribe_all(&mut self, client: SocketId) -> [(Kind, Vec<Name>); Kind::ALL.len()] {
+        let subscriptions = self.clients.remove(&client).unwrap_or_default();
+        Kind::ALL.map(|kind| {
+            let numbers = &subscriptions.numbers[kind as usize];
+            numbers.iter().for_each(|(name, number)| self.remove_subscriber(kind, name, *number));
+            (kind, numbers.keys().cloned().collect())
+        })
     }
 
     fn remove_subscriber(&mut self, kind: Kind, name: &[u8], number: u64) {
-        let here = self.here;
-        let Some(topic) = self.topics_mut(kind).get_mut(name) else { return };
-        if let Ok(index) = topic.subscribers.binary_search_by_key(&number, |subscriber| subscriber.number) {
-            topic.subscribers.remove(index);
-            topic.counts[here] -= 1;
+        let by_name = &mut self.subscribers[kind as usize];
+        let Some(subscribers) = by_name.get_mut(name) else { return };
+        if let Ok(index) = subscribers.binary_search_by_key(&number, |subscriber| subscriber.number) {
+            subscribers.remove(index);
         }
-        if topic.is_unused() {
-            self.remove_topic(kind, name);
+        if subscribers.is_empty() {
+            by_name.remove(name);
+        } else if subscribers.len() < subscribers.capacity() / 4 {
+            subscribers.shrink_to_fit();
         }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8], client: SocketId) -> bool {
-        self.clients.get(&client).is_some_and(|subscriptions| subscriptions.of(kind).contains_key(name))
     }
 
     /// How many subscriptions a client has.
@@ -284,23 +183,22 @@ impl Registry {
         self.clients.get(&client).map(Subscriptions::counts).unwrap_or_default()
     }
 
-    /// Returns the memory that a client's subscriptions hold, as if no other client shared their topics.
+    /// Returns the memory that a client's subscriptions hold, as if no other client shared their names.
     pub(crate) fn bytes_of(&self, client: SocketId) -> usize {
-        let entry = size_of::<(Bytes, u64)>() + size_of::<(Bytes, Topic)>() + size_of::<Subscriber>();
-        self.clients.get(&client).map_or(0, |own| own.name_bytes + own.counts().total() * entry)
+        self.clients.get(&client).map_or(0, |own| own.name_bytes + own.counts().total() * BYTES_PER_SUBSCRIPTION)
     }
 
     /// Returns a client's subscriptions in subscription order.
-    pub(crate) fn subscriptions(&self, kind: Kind, client: SocketId) -> Vec<Bytes> {
+    pub(crate) fn subscriptions(&self, kind: Kind, client: SocketId) -> Vec<Name> {
         let Some(subscriptions) = self.clients.get(&client) else { return Vec::new() };
-        let mut names: Vec<_> = subscriptions.of(kind).iter().collect();
+        let mut names: Vec<_> = subscriptions.numbers[kind as usize].iter().collect();
         names.sort_unstable_by_key(|(_, number)| **number);
         names.into_iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Iterates over the subscriptions of this shard's clients. A name appears once per local subscriber.
-    pub(crate) fn all_subscriptions(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
-        self.clients.values().flat_map(move |subscriptions| subscriptions.of(kind).keys())
+    /// Iterates over the names that have a subscriber on this shard.
+    pub(crate) fn local_names(&self, kind: Kind) -> impl Iterator<Item = &Name> {
+        self.subscribers[kind as usize].keys()
     }
 
     /// Returns the number of this shard's clients that have a subscription.
@@ -308,54 +206,74 @@ impl Registry {
         self.clients.len()
     }
 
-    // Other shards
+    // The directory
 
-    /// Records that another shard has gained or lost a subscriber.
-    pub(crate) fn on_announcement(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
-        debug_assert!(shard != self.here, "a shard counts its own subscribers itself");
-        let topic = self.topic_or_new(kind, name.clone());
-        match change {
-            Change::Joined => topic.counts[shard] += 1,
-            Change::Left => {
-                debug_assert!(topic.counts[shard] > 0, "a leaving subscriber was announced earlier");
-                topic.counts[shard] = topic.counts[shard].saturating_sub(1);
-            }
+    /// Announces a change, and returns the first audience that reflects it. This also receives the other shards'
+    /// announcements, unless `keeps_audience` is true.
+    pub(crate) fn announce(
+        &mut self,
+        shared: &SharedDirectory,
+        (kind, change): (Kind, Change),
+        names: &[Name],
+        keeps_audience: bool,
+    ) -> Audience {
+        let announcement = Announcement { from: self.here, kind, names, change };
+        if keeps_audience {
+            self.directory.apply(announcement);
+            return shared.announce(announcement).1;
         }
-        if topic.is_unused() {
-            self.remove_topic(kind, name);
+        // The nodes that no other shard has copied then change in place.
+        self.directory = Directory::default();
+        (self.directory, self.audience) = shared.announce(announcement);
+        self.audience
+    }
+
+    /// Brings the copy of the directory up to date.
+    #[inline]
+    pub(crate) fn receive_announcements(&mut self, shared: &SharedDirectory) {
+        if shared.audience() != self.audience {
+            (self.directory, self.audience) = shared.copy();
         }
     }
 
-    // Names
+    #[inline]
+    pub(crate) fn audience(&self) -> Audience {
+        self.audience
+    }
 
     /// Whether no shard has a channel or pattern subscriber.
     pub(crate) fn is_empty(&self) -> bool {
-        self.channels.is_empty() && self.patterns.is_empty()
+        self.directory.is_empty()
     }
 
     /// Calls `f` for each topic that a message matches: first its channel, then the matching patterns.
     #[inline]
-    pub(crate) fn for_each_match(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
-        if let Some(topic) = self.topics(kind).get(channel) {
-            f(None, topic);
+    pub(crate) fn for_each_match(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&[u8]>, Topic<'_>)) {
+        if let Some((_, reach)) = self.directory.get(kind, channel) {
+            f(None, self.topic(kind, channel, reach));
         }
-        if kind != Kind::Channel {
-            return;
-        }
-        for pattern in self.patterns_by_prefix.matching(channel).flatten() {
-            if glob::matches(pattern, channel, Case::Sensitive) {
-                f(Some(pattern), &self.patterns[pattern]);
-            }
+        if kind == Kind::Channel {
+            let visit = |pattern: &Name, reach: &Reach| f(Some(pattern), self.topic(Kind::Pattern, pattern, reach));
+            self.directory.for_each_matching_pattern(channel, visit);
         }
     }
 
+    fn topic<'a>(&'a self, kind: Kind, name: &[u8], reach: &'a Reach) -> Topic<'a> {
+        let subscribers = if reach.on(self.here) > 0 { self.subscribers[kind as usize].get(name) } else { None };
+        Topic { subscribers: subscribers.map_or(&[], |all| all), reach }
+    }
+
     /// Returns the names that have a subscriber on any shard.
-    pub(crate) fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.topics(kind).keys()
+    pub(crate) fn names(&self, kind: Kind) -> Vec<&Name> {
+        self.directory.names(kind)
+    }
+
+    pub(crate) fn name_count(&self, kind: Kind) -> usize {
+        self.directory.len(kind)
     }
 
     /// Returns the total number of subscribers of `name` across all shards.
     pub(crate) fn subscribers(&self, kind: Kind, name: &[u8]) -> u64 {
-        self.topics(kind).get(name).map_or(0, |topic| topic.counts.iter().map(|count| u64::from(*count)).sum())
+        self.directory.get(kind, name).map_or(0, |(_, reach)| reach.total())
     }
 }

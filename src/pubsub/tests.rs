@@ -1,8 +1,5 @@
 //! Tests the registries of several shards against a plain list of subscriptions.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -18,8 +15,8 @@ fn socket(n: u32) -> SocketId {
     SocketId { index: n, generation: 1 }
 }
 
-fn name(n: usize) -> Bytes {
-    Bytes::from_static(NAMES[n].as_bytes())
+fn name(n: usize) -> Name {
+    NAMES[n].as_bytes().into()
 }
 
 #[derive(Clone, Debug)]
@@ -40,11 +37,11 @@ enum Step {
         shard: usize,
         client: u32,
     },
-    /// One shard receives the oldest announcement from another.
-    Deliver {
-        from: usize,
-        to: usize,
+    Receive {
+        shard: usize,
     },
+    /// A block or script begins or ends.
+    KeepAudience(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,38 +50,36 @@ fn step() -> impl Strategy<Value = Step> {
         4 => one().prop_map(|(shard, client, kind, name)| Step::Subscribe { shard, client, kind, name }),
         3 => one().prop_map(|(shard, client, kind, name)| Step::Unsubscribe { shard, client, kind, name }),
         1 => (0..SHARDS, 0..CLIENTS).prop_map(|(shard, client)| Step::Leave { shard, client }),
-        4 => (0..SHARDS, 0..SHARDS).prop_map(|(from, to)| Step::Deliver { from, to }),
+        2 => (0..SHARDS).prop_map(|shard| Step::Receive { shard }),
+        2 => any::<bool>().prop_map(Step::KeepAudience),
     ]
 }
 
-type Announcement = (Kind, Bytes, Change);
-
+#[derive(Default)]
 struct Shards {
     registries: Vec<Registry>,
-    /// The announcements in flight, by (from, to).
-    in_flight: BTreeMap<(usize, usize), VecDeque<Announcement>>,
+    shared: SharedDirectory,
+    keeps_audience: bool,
     /// Every subscription, oldest first.
-    model: Vec<(usize, u32, Kind, Bytes)>,
+    model: Vec<(usize, u32, Kind, Name)>,
 }
 
 impl Shards {
     fn new() -> Shards {
-        let registries = (0..SHARDS).map(|shard| Registry::new(shard, SHARDS)).collect();
-        Shards { registries, in_flight: BTreeMap::new(), model: Vec::new() }
+        Shards { registries: (0..SHARDS).map(Registry::new).collect(), ..Shards::default() }
     }
 
-    fn announce(&mut self, from: usize, kind: Kind, name: &Bytes, change: Change) {
-        for to in (0..SHARDS).filter(|to| *to != from) {
-            self.in_flight.entry((from, to)).or_default().push_back((kind, name.clone(), change));
-        }
+    fn announce(&mut self, from: usize, kind: Kind, name: &Name, change: Change) {
+        let registry = &mut self.registries[from];
+        let before = registry.audience();
+        let since = registry.announce(&self.shared, (kind, change), std::slice::from_ref(name), self.keeps_audience);
+        assert_eq!(registry.audience(), if self.keeps_audience { before } else { since });
     }
 
-    fn deliver(&mut self, from: usize, to: usize) -> bool {
-        let Some((kind, name, change)) = self.in_flight.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
-            return false;
-        };
-        self.registries[to].on_announcement(kind, &name, from, change);
-        true
+    fn subscribe(&mut self, shard: usize, kind: Kind, name: &[u8], client: SocketId) -> Option<Name> {
+        let name = self.registries[shard].subscribe(kind, name, client)?;
+        self.announce(shard, kind, &name, Change::Joined);
+        Some(name)
     }
 
     fn run(&mut self, step: &Step) {
@@ -92,16 +87,15 @@ impl Shards {
             Step::Subscribe { shard, client, kind, name: n } => {
                 let (kind, name) = (KINDS[kind], name(n));
                 let is_new = !self.model.contains(&(shard, client, kind, name.clone()));
-                assert_eq!(self.registries[shard].subscribe(kind, name.clone(), socket(client)), is_new);
+                assert_eq!(self.subscribe(shard, kind, &name, socket(client)).is_some(), is_new);
                 if is_new {
-                    self.announce(shard, kind, &name, Change::Joined);
                     self.model.push((shard, client, kind, name));
                 }
             }
             Step::Unsubscribe { shard, client, kind, name: n } => {
                 let (kind, name) = (KINDS[kind], name(n));
                 let known = self.model.iter().position(|known| *known == (shard, client, kind, name.clone()));
-                assert_eq!(self.registries[shard].unsubscribe(kind, &name, socket(client)), known.is_some());
+                assert_eq!(self.registries[shard].unsubscribe(kind, &name, socket(client)).is_some(), known.is_some());
                 if let Some(index) = known {
                     self.model.remove(index);
                     self.announce(shard, kind, &name, Change::Left);
@@ -111,14 +105,13 @@ impl Shards {
                 let left = self.registries[shard].unsubscribe_all(socket(client));
                 let before = self.model.len();
                 self.model.retain(|(on, who, _, _)| (*on, *who) != (shard, client));
-                assert_eq!(before - self.model.len(), left.len());
-                for (kind, name) in left {
-                    self.announce(shard, kind, &name, Change::Left);
+                assert_eq!(before - self.model.len(), left.iter().map(|(_, names)| names.len()).sum::<usize>());
+                for (kind, names) in left {
+                    names.iter().for_each(|name| self.announce(shard, kind, name, Change::Left));
                 }
             }
-            Step::Deliver { from, to } => {
-                self.deliver(from, to);
-            }
+            Step::Receive { shard } => self.registries[shard].receive_announcements(&self.shared),
+            Step::KeepAudience(keeps) => self.keeps_audience = keeps,
         }
     }
 
@@ -129,9 +122,8 @@ impl Shards {
         for client in 0..CLIENTS {
             let of = |kind: Kind| own().filter(move |(_, who, of, _)| (*who, *of) == (client, kind));
             for kind in KINDS {
-                let names: Vec<Bytes> = of(kind).map(|(.., name)| name.clone()).collect();
+                let names: Vec<Name> = of(kind).map(|(.., name)| name.clone()).collect();
                 assert_eq!(registry.subscriptions(kind, socket(client)), names);
-                assert!(names.iter().all(|name| registry.is_subscribed(kind, name, socket(client))));
             }
             let counts = Counts {
                 channels: of(Kind::Channel).count(),
@@ -143,13 +135,13 @@ impl Shards {
         for channel in NAMES {
             let mut reached = Vec::new();
             registry.for_each_match(Kind::Channel, channel.as_bytes(), |pattern, topic| {
-                reached.push((pattern.cloned(), topic.subscribers().collect::<Vec<_>>()));
+                reached.push((pattern.map(Name::from), topic.subscribers().collect::<Vec<_>>()));
             });
             reached.retain(|(_, subscribers)| !subscribers.is_empty());
-            let mut expected: Vec<(Option<Bytes>, Vec<SocketId>)> = Vec::new();
+            let mut expected: Vec<(Option<Name>, Vec<SocketId>)> = Vec::new();
             for (_, client, kind, name) in own() {
                 let pattern = match kind {
-                    Kind::Channel if name == channel => None,
+                    Kind::Channel if **name == *channel.as_bytes() => None,
                     Kind::Pattern if glob::matches(name, channel.as_bytes(), Case::Sensitive) => Some(name.clone()),
                     _ => continue,
                 };
@@ -166,17 +158,16 @@ impl Shards {
         }
     }
 
-    /// Delivers all announcements, then checks that every shard has all counts and no name without subscribers.
+    /// Receives all announcements, then checks that every shard has all counts and no name without subscribers.
     fn check_counts(&mut self) {
-        for (from, to) in (0..SHARDS).flat_map(|from| (0..SHARDS).map(move |to| (from, to))) {
-            while self.deliver(from, to) {}
-        }
-        for registry in &self.registries {
+        for registry in &mut self.registries {
+            registry.receive_announcements(&self.shared);
             for kind in KINDS {
-                let mut names: Vec<&Bytes> = registry.names(kind).collect();
+                let mut names = registry.names(kind);
+                assert_eq!(registry.name_count(kind), names.len());
                 names.sort();
                 let subscribed = self.model.iter().filter(|(_, _, of, _)| *of == kind);
-                let mut expected: Vec<&Bytes> = subscribed.clone().map(|(.., name)| name).collect();
+                let mut expected: Vec<&Name> = subscribed.clone().map(|(.., name)| name).collect();
                 expected.sort();
                 expected.dedup();
                 assert_eq!(names, expected);
@@ -203,9 +194,10 @@ proptest! {
 
 #[test]
 fn a_pattern_reaches_no_shard_channel() {
-    let mut registry = Registry::new(0, 1);
-    assert!(registry.subscribe(Kind::Pattern, Bytes::from_static(b"*"), socket(1)));
-    assert!(registry.subscribe(Kind::ShardChannel, Bytes::from_static(b"x"), socket(2)));
+    let mut shards = Shards::new();
+    shards.subscribe(0, Kind::Pattern, b"*", socket(1));
+    shards.subscribe(0, Kind::ShardChannel, b"x", socket(2));
+    let registry = &shards.registries[0];
     let mut reached = Vec::new();
     registry.for_each_match(Kind::ShardChannel, b"x", |pattern, topic| {
         assert!(pattern.is_none());
@@ -217,11 +209,19 @@ fn a_pattern_reaches_no_shard_channel() {
 
 #[test]
 fn a_reused_socket_slot_is_a_different_client() {
-    let mut registry = Registry::new(0, 1);
+    let mut registry = Registry::new(0);
     let (old, new) = (SocketId { index: 7, generation: 1 }, SocketId { index: 7, generation: 2 });
-    registry.subscribe(Kind::Channel, Bytes::from_static(b"x"), old);
+    registry.subscribe(Kind::Channel, b"x", old);
     assert_eq!(registry.counts(new), Counts::default());
-    assert!(!registry.unsubscribe(Kind::Channel, b"x", new));
-    assert_eq!(registry.unsubscribe_all(old).len(), 1);
-    assert_eq!((registry.clients(), registry.names(Kind::Channel).len()), (0, 0));
+    assert_eq!(registry.unsubscribe(Kind::Channel, b"x", new), None);
+    assert_eq!(registry.unsubscribe_all(old).map(|(_, names)| names.len()), [1, 0, 0]);
+    assert_eq!((registry.clients(), registry.local_names(Kind::Channel).count()), (0, 0));
+}
+
+#[test]
+fn the_subscribers_on_all_shards_share_one_name() {
+    let mut shards = Shards::new();
+    let first = shards.subscribe(0, Kind::Channel, b"x", socket(1)).unwrap();
+    shards.run(&Step::Receive { shard: 1 });
+    assert!(Name::ptr_eq(&first, &shards.subscribe(1, Kind::Channel, b"x", socket(1)).unwrap()));
 }

@@ -207,9 +207,6 @@ pub(crate) const TRACKING_EVICTION_BYTES_PER_TICK: usize = 128 * 1024;
 pub const GATHER_SUBSCRIBERS: usize = 8;
 /// Maximum ticks for which pub/sub messages are held for batching.
 pub const GATHER_TICKS: u32 = 4;
-/// Bytes of announced subscriptions that may wait for one shard. Beyond this, a change of subscriptions waits until the
-/// shards have received them.
-pub const ANNOUNCEMENT_BYTES: usize = 64 << 10;
 
 /// The longest string accepted from a primary, whether in its stream, in a snapshot or as a command's result. It is the
 /// most that any primary allows, since the primary's `proto-max-bulk-len` may differ.
@@ -333,6 +330,10 @@ pub const MAX_INTAKE_PLACES: usize = 1024;
 /// Has no effect.
 #[deprecated(note = "requests take credit from the headroom")]
 pub const INTAKE_PLACE_MS: u64 = 100;
+
+/// Has no effect.
+#[deprecated(note = "the shards share one directory of subscriptions")]
+pub const ANNOUNCEMENT_BYTES: usize = 64 << 10;
 
 /// Former name of [`MAX_PENDING_REPLIES`].
 #[deprecated(note = "use `MAX_PENDING_REPLIES`")]

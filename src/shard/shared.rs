@@ -26,7 +26,7 @@ use crate::journal::log::Sequencer;
 use crate::keyspace::AdaptiveNode;
 use crate::keyspace::miss_ratio::Estimator;
 use crate::observe::commandlog;
-use crate::pubsub::Announcements;
+use crate::pubsub::SharedDirectory;
 use crate::runtime::SharedListeners;
 use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub shards: Shards,
     pub clients: Clients,
     pub(super) tracking: Tracking,
-    pub(super) subscriptions: Announcements,
+    pub(super) subscriptions: SharedDirectory,
     pub memory: Memory,
     pub write_waits: WriteWaits,
     pub scripting: Scripting,
@@ -269,7 +269,7 @@ impl Shared {
                 totals: ClientTotals::default(),
             },
             tracking: Tracking::default(),
-            subscriptions: Announcements::default(),
+            subscriptions: SharedDirectory::default(),
             memory: Memory::default(),
             write_waits: WriteWaits::default(),
             scripting: Scripting::default(),

@@ -236,11 +236,6 @@ fn commands_and_scripts() -> Table {
              clients get a fifth to a half of the time.",
         )
         .row(
-            "changes of subscriptions that one shard has not read",
-            bytes(shard::ANNOUNCEMENT_BYTES),
-            "Further changes wait for that shard.",
-        )
-        .row(
             "batches of commands that wait to be sent to one shard",
             shard::OUTBOX_BATCHES,
             "Clients with commands for that shard wait until half of the batches are sent.",

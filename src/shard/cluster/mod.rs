@@ -103,7 +103,8 @@ impl Shard {
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });
-            let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
+            let lost =
+                self.cluster.lost_shard_channels(&before, self.pubsub.registry().local_names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, &lost);
             let lost = before.slots_of_self_or_primary().difference(&self.cluster.view.slots_of_self_or_primary());
             self.tracking.lose_slots(lost.iter());

@@ -20,7 +20,7 @@ use tracing::warn;
 use super::ClusterPart;
 use super::route::View;
 use crate::cluster::Publication;
-use crate::pubsub::Kind;
+use crate::pubsub::{Kind, Name};
 use crate::runtime::CONTROL;
 use crate::session::hold::{Hold, Release};
 use crate::session::table::ClientTable;
@@ -156,7 +156,7 @@ impl ClusterPart {
     }
 
     /// Returns the shard channels whose slot this node has lost. A failover to its own replica or primary loses none.
-    pub(super) fn lost_shard_channels<'a>(&self, before: &View, names: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
+    pub(super) fn lost_shard_channels<'a>(&self, before: &View, names: impl Iterator<Item = &'a Name>) -> Vec<Name> {
         let now = &self.view;
         let is_lost = |slot| {
             !now.is_owned_by_self_or_primary(slot)

@@ -15,7 +15,7 @@
 //! Invariants
 //! - A shard is in every list before it gets a slot or a client ([`revive`]), and leaves the first list only after it
 //!   has none ([`retire_unused`]). Lists therefore differ only in shards that no command can be on.
-//! - Shard B knows the subscriptions and `BCAST` prefixes of shard A exactly if B is in A's list. A announces them when
+//! - Shard B knows the `BCAST` prefixes of shard A exactly if B is in A's list. A announces them when
 //!   it adds B and withdraws them when it removes B, by the same way as each later change.
 //! - A request for the whole-node lock covers the list at its time. Slots move only while no such request exists, and
 //!   after the revival, so the lock covers every key.
@@ -30,16 +30,13 @@ use crate::pubsub::Change;
 use crate::runtime::Core;
 use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::{ask_task, drain_mailboxes, on_all, on_each};
-use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::tracking::Mode;
 
 /// Makes the first `count` shards live. Afterwards they may get slots and clients.
 pub(super) async fn revive(core: &Rc<Core<Shard>>, count: usize) {
     let add = move |core: Rc<Core<Shard>>| async move {
-        core.with(|shard, io| {
-            shard.env.set_live(&shard.clients, &mut shard.pubsub, io, |id, is_live| is_live || id < count)
-        });
+        core.with(|shard, io| shard.env.set_live(&shard.clients, io, |id, is_live| is_live || id < count));
         // This delivers the announcements. It also completes what this shard sent under its shorter list, such as a
         // FLUSHALL, before a client of a revived shard can observe it.
         drain_mailboxes(&core).await;
@@ -65,7 +62,7 @@ pub(super) async fn retire_unused(core: &Rc<Core<Shard>>) {
     let retiring: Arc<[usize]> = answers.into_iter().flatten().collect();
     if !retiring.is_empty() {
         on_all(core, move |shard, io| {
-            shard.env.set_live(&shard.clients, &mut shard.pubsub, io, |id, is_live| is_live && !retiring.contains(&id))
+            shard.env.set_live(&shard.clients, io, |id, is_live| is_live && !retiring.contains(&id))
         })
         .await;
     }
@@ -84,13 +81,7 @@ pub(in crate::shard) fn changes_of_dormant(env: &Env, live: &[usize]) -> u64 {
 
 impl Env {
     /// Replaces the list of live shards. `rule` gets each shard, and whether it is live so far.
-    fn set_live(
-        &mut self,
-        clients: &ClientTable,
-        pubsub: &mut PubSub,
-        io: &mut ShardIo,
-        rule: impl Fn(usize, bool) -> bool,
-    ) {
+    fn set_live(&mut self, clients: &ClientTable, io: &mut ShardIo, rule: impl Fn(usize, bool) -> bool) {
         let before = self.live.clone();
         let was_live = |id: usize| before.binary_search(&id).is_ok();
         let after: Arc<[usize]> = (0..self.shards()).filter(|id| rule(*id, was_live(*id))).collect();
@@ -98,7 +89,7 @@ impl Env {
             let is_changed = |id: &usize| *id != self.id && other.binary_search(id).is_err();
             let changed: Vec<usize> = list.iter().copied().filter(is_changed).collect();
             if !changed.is_empty() {
-                announce_clients(self, clients, pubsub, io, &changed, change);
+                announce_prefixes(clients, io, &changed, change);
             }
         }
         self.live = after;
@@ -118,17 +109,9 @@ impl Shard {
     }
 }
 
-/// Announces or withdraws the subscriptions and `BCAST` prefixes of this shard's clients.
-fn announce_clients(
-    env: &Env,
-    clients: &ClientTable,
-    pubsub: &mut PubSub,
-    io: &mut ShardIo,
-    to: &[usize],
-    change: Change,
-) {
+/// Announces or withdraws the `BCAST` prefixes of this shard's clients.
+fn announce_prefixes(clients: &ClientTable, io: &mut ShardIo, to: &[usize], change: Change) {
     let mut post = |notice: &dyn Fn() -> Notice| to.iter().for_each(|id| post_notice(io, *id, notice()));
-    pubsub.announce_all(env, to, change);
     for client in clients.iter().map(|connection| &connection.client) {
         if let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) {
             post(&|| match change {

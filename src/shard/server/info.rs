@@ -323,9 +323,9 @@ fn node_info(
         gauges: StatGauges {
             journal_pending_bytes: env.shared.sequencer.unmerged_bytes() as u64,
             expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
-            pubsub_channels: registry.names(Kind::Channel).len() as u64,
-            pubsub_patterns: registry.names(Kind::Pattern).len() as u64,
-            pubsub_shard_channels: registry.names(Kind::ShardChannel).len() as u64,
+            pubsub_channels: registry.name_count(Kind::Channel) as u64,
+            pubsub_patterns: registry.name_count(Kind::Pattern) as u64,
+            pubsub_shard_channels: registry.name_count(Kind::ShardChannel) as u64,
             replica_expiring_keys: total(|report| report.own_expiries as u64),
             migrate_links: total(|report| report.migrate_links as u64),
             tracking_keys: total(|report| report.tracked_keys as u64),

@@ -1,6 +1,6 @@
 //! PUBLISH, SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB. The state and the delivery are in `push::pubsub`.
 //!
-//! A change of subscriptions is announced to every live shard before its confirmation, so each later publish on any
+//! A change of subscriptions is announced to the node's directory before its confirmation, so each later publish on any
 //! shard counts it. That takes no message. If earlier messages may still be on their way to this shard, the change
 //! follows a round trip, so that they reach the earlier subscribers. Consecutive SUBSCRIBE and PSUBSCRIBE commands
 //! then wait together, and the client's next command of any other kind waits for them.
@@ -59,13 +59,10 @@ pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
     matches!(command.handler, Handler::Server(Server::Subscribe | Server::Psubscribe))
 }
 
-/// Waits until the live shards' earlier messages have arrived, and those shards have received all announcements.
+/// Waits until the live shards' earlier messages have arrived.
 pub(super) async fn round_trip(core: &Rc<Core<Shard>>) {
     let live = core.with(|shard, _| shard.env.live.clone());
-    let synchronise = |shard: &mut Shard, io: &mut ShardIo| {
-        shard.broadcaster().post_publications(io);
-        shard.pubsub.receive_announcements(&shard.env);
-    };
+    let synchronise = |shard: &mut Shard, io: &mut ShardIo| shard.broadcaster().post_publications(io);
     on_each(core, &live, synchronise).await;
 }
 
@@ -220,7 +217,7 @@ fn record_success(
 /// Runs a PUBSUB subcommand.
 pub(super) fn query(registry: &Registry, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     match name {
-        "numpat" => out.int(registry.names(Kind::Pattern).len() as i64),
+        "numpat" => out.int(registry.name_count(Kind::Pattern) as i64),
         "channels" => return write_names(registry, Kind::Channel, args, out),
         "shardchannels" => return write_names(registry, Kind::ShardChannel, args, out),
         "numsub" => write_subscribers(registry, Kind::Channel, args, out),
@@ -234,8 +231,8 @@ fn write_names(registry: &Registry, kind: Kind, args: &Args<'_>, out: &mut Write
     if args.len() > 3 {
         return Err(Error::subcommand_syntax(args));
     }
-    let matches = |name: &&Bytes| args.opt(2).is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
-    let names: Vec<&Bytes> = registry.names(kind).filter(matches).collect();
+    let mut names = registry.names(kind);
+    names.retain(|name| args.opt(2).is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive)));
     out.array(names.len());
     names.into_iter().for_each(|name| out.bulk(name));
     Ok(())

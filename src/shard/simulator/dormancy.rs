@@ -52,9 +52,18 @@ fn counted(world: &World, core: usize, owner: usize, channel: &str) -> u32 {
     world.with(core, |shard, _| {
         shard.pubsub.receive_announcements(&shard.env);
         let registry = shard.pubsub.registry();
-        registry.for_each_match(Kind::Channel, channel.as_bytes(), |_, topic| count += topic.counts()[owner]);
+        registry.for_each_match(Kind::Channel, channel.as_bytes(), |_, topic| count += topic.reach.on(owner));
     });
     count
+}
+
+/// Returns the number of shard `owner`'s clients that subscribe to `channel`.
+fn held(world: &World, owner: usize, channel: &str) -> u32 {
+    world.with(owner, |shard, _| {
+        let names = |socket| shard.pubsub.registry().subscriptions(Kind::Channel, socket);
+        let all = shard.clients.iter().flat_map(|connection| names(connection.client.socket));
+        all.filter(|name| **name == *channel.as_bytes()).count() as u32
+    })
 }
 
 fn random_commands(rng: &mut Rng) -> String {
@@ -93,7 +102,7 @@ fn an_active_shard_counts_every_confirmed_subscription() {
             }
             for core in 0..world.with(0, |shard, _| shard.env.shared.active_shards()) {
                 for (owner, channel) in (0..BUSY_SHARDS).flat_map(|owner| CHANNELS.map(|channel| (owner, channel))) {
-                    assert!(counted(&world, core, owner, channel) >= counted(&world, owner, owner, channel));
+                    assert_eq!(counted(&world, core, owner, channel), held(&world, owner, channel));
                 }
             }
         }
@@ -105,8 +114,7 @@ fn an_active_shard_counts_every_confirmed_subscription() {
             let is_live = live(&world, 0).contains(&core);
             assert_eq!(prefixes(core), if is_live { prefixes(0) } else { 0 });
             for (owner, channel) in (0..BUSY_SHARDS).flat_map(|owner| CHANNELS.map(|channel| (owner, channel))) {
-                let expected = if is_live { counted(&world, owner, owner, channel) } else { 0 };
-                assert_eq!(counted(&world, core, owner, channel), expected);
+                assert_eq!(counted(&world, core, owner, channel), held(&world, owner, channel));
             }
         }
     }

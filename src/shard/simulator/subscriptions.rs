@@ -1,7 +1,7 @@
 //! Tests when a change of subscriptions takes effect for publishers on another shard.
 
 use super::world::{Peer, World};
-use crate::shard::limits::{ANNOUNCEMENT_BYTES, BATCH_COMMANDS};
+use crate::shard::limits::BATCH_COMMANDS;
 
 /// Returns a node with a subscriber to `a` on one shard, and a publisher on the other.
 fn world() -> (World, Peer, Peer) {
@@ -41,14 +41,13 @@ fn an_acknowledged_message_reaches_the_subscribers_of_its_time() {
 }
 
 #[test]
-fn subscribers_wait_for_a_shard_whose_inbox_is_full() {
-    let (mut world, subscriber, _) = world();
-    let name = "n".repeat(ANNOUNCEMENT_BYTES / 2);
-    world.send(subscriber, &format!("SUBSCRIBE {name}\nUNSUBSCRIBE {name}\nSUBSCRIBE b"));
-    assert_eq!(world.answer(subscriber), None);
-    world.settle();
-    world.send(subscriber, "SUBSCRIBE c");
-    assert!(world.replies(subscriber).ends_with("c :3 "));
+fn subscribers_do_not_wait_for_a_busy_shard() {
+    let (world, subscriber, _) = world();
+    let name = "n".repeat(30_000);
+    for _ in 0..4 {
+        world.send(subscriber, &format!("SUBSCRIBE {name}\nUNSUBSCRIBE {name}"));
+        assert!(world.replies(subscriber).ends_with("n :1 "));
+    }
 }
 
 #[test]

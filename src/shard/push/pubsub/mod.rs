@@ -31,6 +31,7 @@ pub(crate) use subscriptions::confirm_from_task;
 use self::deferred::DeferredMessages;
 use self::exchange::Exchange;
 use self::unconfirmed::Unconfirmed;
+use crate::base::shrinking::Shrink;
 use crate::pubsub::{Audience, Kind, Registry};
 use crate::resp::{Mark, Out, Proto, Writer};
 use crate::runtime::SocketId;
@@ -52,12 +53,8 @@ struct PendingPublish {
 /// Per-shard pub/sub state.
 pub(crate) struct PubSub {
     registry: Registry,
-    /// The node's number of announcements when this shard last received them.
-    received_announcements: u64,
     /// The audience of the running block or script.
     fixed_audience: Option<Audience>,
-    /// Whether this shard's last announcement left an inbox over its limit.
-    has_filled_inbox: bool,
     unconfirmed: Unconfirmed,
     pub exchange: Exchange,
     waiting: Slab<PendingPublish>,
@@ -84,10 +81,8 @@ fn index(proto: Proto) -> usize {
 impl PubSub {
     pub(crate) fn new(here: usize) -> PubSub {
         PubSub {
-            registry: Registry::new(here, 0),
-            received_announcements: 0,
+            registry: Registry::new(here),
             fixed_audience: None,
-            has_filled_inbox: false,
             unconfirmed: Unconfirmed::default(),
             exchange: Exchange::default(),
             waiting: Slab::new(),
@@ -100,14 +95,15 @@ impl PubSub {
         }
     }
 
-    /// Receives announcements, and frees half of the spare batches. Part of housekeeping.
+    /// Lets go of an outdated directory, and frees what is left over from a burst. Part of housekeeping.
     pub(crate) fn maintain(&mut self, env: &Env) {
         self.receive_announcements(env);
         self.exchange.trim();
+        self.waiting.shrink_if_sparse();
+        self.pushed.shrink_if_sparse();
     }
 
     pub(crate) fn set_shards(&mut self, shards: usize) {
-        self.registry.set_shards(shards);
         self.exchange.set_shards(shards);
         self.reach.resize(shards, 0);
     }
@@ -120,9 +116,7 @@ impl PubSub {
     /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.
     pub(crate) fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
         let mut receivers = 0;
-        self.registry.for_each_match(kind, channel, |_, topic| {
-            receivers += topic.counts().iter().map(|count| i64::from(*count)).sum::<i64>()
-        });
+        self.registry.for_each_match(kind, channel, |_, topic| receivers += topic.reach.total() as i64);
         receivers
     }
 

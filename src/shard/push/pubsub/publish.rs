@@ -106,7 +106,7 @@ impl Publisher<'_> {
         let mut receivers = 0;
         reach.fill(0);
         registry.for_each_match(kind, channel, |pattern, topic| {
-            reach.iter_mut().zip(topic.counts()).for_each(|(sum, count)| *sum += count);
+            topic.reach.by_shard().for_each(|(shard, count)| reach[shard] += count);
             encoded.iter_mut().for_each(Out::clear);
             let mut sharing = [Sharing::Nobody, Sharing::Nobody];
             for socket in topic.subscribers_in(audience) {
@@ -216,7 +216,7 @@ impl Sharing {
     }
 }
 
-fn encode(out: &mut Out, proto: Proto, kind: Kind, pattern: Option<&Bytes>, channel: &[u8], payload: Payload<'_>) {
+fn encode(out: &mut Out, proto: Proto, kind: Kind, pattern: Option<&[u8]>, channel: &[u8], payload: Payload<'_>) {
     let mut out = Writer::new(out, proto);
     match pattern {
         Some(pattern) => {

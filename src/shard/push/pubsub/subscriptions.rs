@@ -1,44 +1,40 @@
-//! Adds and removes subscriptions, writes their confirmations, and keeps the other shards' counts up to date.
+//! Adds and removes subscriptions, writes their confirmations, and announces them to the other shards.
 
 use bytes::Bytes;
 
 use super::{PubSub, push_message};
-use crate::pubsub::{Announcement, Audience, Change, Counts, Kind};
+use crate::pubsub::{Audience, Change, Counts, Kind, Name};
 use crate::resp::{Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::Env;
 use crate::shard::cluster::stranded;
-use crate::shard::limits::ANNOUNCEMENT_BYTES;
 
 impl PubSub {
-    /// Returns whether a change of subscriptions must follow a round trip to the live shards: if an inbox of
-    /// announcements is full, or an earlier message may not have arrived yet. The latter always holds with keyspace
-    /// events, because the owner of a lent key publishes them after the command's reply.
+    /// Returns whether a change of subscriptions must follow a round trip to the live shards: if an earlier message
+    /// may not have arrived yet. That always holds with keyspace events, because the owner of a lent key publishes them
+    /// after the command's reply.
     pub(crate) fn needs_round_trip(&self, env: &Env) -> bool {
         !env.is_alone()
-            && (self.has_filled_inbox
-                || env.config.notify_keyspace_events.any()
-                || env.shared.of(env.id).publications.expects_batches())
+            && (env.config.notify_keyspace_events.any() || env.shared.of(env.id).publications.expects_batches())
     }
 
     /// Subscribes a client and writes the confirmations.
     pub(crate) fn subscribe(&mut self, env: &Env, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
-        let (registry, mut joined) = (&mut self.registry, Vec::new());
+        self.receive_announcements(env);
+        let registry = &mut self.registry;
+        let mut joined = Vec::new();
         for name in names {
-            if registry.subscribe(kind, name.clone(), client.socket) {
-                joined.push(name.clone());
-            }
+            joined.extend(registry.subscribe(kind, name, client.socket));
             let counts = registry.counts(client.socket);
             write_confirmation(&mut Writer::new(out, client.session.proto), kind, Change::Joined, Some(name), counts);
         }
         client.subscribed = true;
-        let since = self.announce(env, &env.live, kind, joined.clone(), Change::Joined);
+        let since = self.announce(env, kind, &joined, Change::Joined);
         // A block receives its own later messages, although its audience is fixed.
         if !client.session.modes.in_block {
             joined.iter().for_each(|name| self.registry.date_newest(kind, name, since));
-            self.receive_announcements(env);
         }
     }
 
@@ -46,42 +42,37 @@ impl PubSub {
     /// confirmations.
     pub(crate) fn unsubscribe(&mut self, env: &Env, client: &mut Client, kind: Kind, names: Vec<Bytes>, out: &mut Out) {
         let registry = &mut self.registry;
-        let names = if names.is_empty() { registry.subscriptions(kind, client.socket) } else { names };
+        let all = if names.is_empty() { registry.subscriptions(kind, client.socket) } else { Vec::new() };
         let mut out = Writer::new(out, client.session.proto);
         let mut left = Vec::new();
-        for name in &names {
-            if registry.unsubscribe(kind, name, client.socket) {
-                left.push(name.clone());
-            }
+        for name in names.iter().map(|name| &name[..]).chain(all.iter().map(|name| &name[..])) {
+            left.extend(registry.unsubscribe(kind, name, client.socket));
             write_confirmation(&mut out, kind, Change::Left, Some(name), registry.counts(client.socket));
         }
         let counts = registry.counts(client.socket);
-        if names.is_empty() {
+        if names.is_empty() && all.is_empty() {
             write_confirmation(&mut out, kind, Change::Left, None, counts);
         }
         client.subscribed = counts.total() > 0;
-        self.announce(env, &env.live, kind, left, Change::Left);
+        self.announce(env, kind, &left, Change::Left);
     }
 
     /// Ends all subscriptions of a client that disconnects or resets.
     #[cold]
     pub(crate) fn unsubscribe_all(&mut self, env: &Env, client: SocketId) {
-        let left = self.registry.unsubscribe_all(client);
-        for kind in Kind::ALL {
-            let names = left.iter().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone()).collect();
-            self.announce(env, &env.live, kind, names, Change::Left);
+        for (kind, names) in self.registry.unsubscribe_all(client) {
+            self.announce(env, kind, &names, Change::Left);
         }
     }
 
     /// Unsubscribes this shard's clients from shard channels, and notifies them.
-    pub(crate) fn close_shard_channels(&mut self, env: &Env, clients: &mut ClientTable, names: &[Bytes]) {
+    pub(crate) fn close_shard_channels(&mut self, env: &Env, clients: &mut ClientTable, names: &[Name]) {
         let (kind, mut left) = (Kind::ShardChannel, Vec::new());
         for name in names {
             let mut subscribers = Vec::new();
             self.registry.for_each_match(kind, name, |_, topic| subscribers.extend(topic.subscribers()));
             for socket in subscribers {
-                self.registry.unsubscribe(kind, name, socket);
-                left.push(name.clone());
+                left.extend(self.registry.unsubscribe(kind, name, socket));
                 clients.with_client(socket, |clients, client| {
                     let counts = self.registry.counts(socket);
                     let mut out = Out::default();
@@ -93,32 +84,21 @@ impl PubSub {
                 });
             }
         }
-        self.announce(env, &env.live, kind, left, Change::Left);
-    }
-
-    /// Announces or withdraws all subscriptions of this shard's clients, for shards that become live or dormant.
-    pub(crate) fn announce_all(&mut self, env: &Env, to: &[usize], change: Change) {
-        for kind in Kind::ALL {
-            let names = self.registry.all_subscriptions(kind).cloned().collect();
-            self.announce(env, to, kind, names, change);
-        }
+        self.announce(env, kind, &left, Change::Left);
     }
 
     /// Announces a change, and returns the first audience that reflects it.
-    fn announce(&mut self, env: &Env, to: &[usize], kind: Kind, names: Vec<Bytes>, change: Change) -> Audience {
+    fn announce(&mut self, env: &Env, kind: Kind, names: &[Name], change: Change) -> Audience {
         if names.is_empty() {
             return Audience::default();
         }
-        let announcement = Announcement { from: env.id, kind, names: names.into(), change };
-        let (number, inbox_bytes) = env.shared.subscriptions.send(to, &announcement);
-        self.has_filled_inbox = inbox_bytes > ANNOUNCEMENT_BYTES;
-        Audience(number)
+        self.registry.announce(&env.shared.subscriptions, (kind, change), names, self.fixed_audience.is_some())
     }
 
     /// Returns the audience of a message that is published now.
     #[inline]
     pub(crate) fn audience(&self) -> Audience {
-        self.fixed_audience.unwrap_or(Audience(self.received_announcements))
+        self.fixed_audience.unwrap_or(self.registry.audience())
     }
 
     /// Sets or clears the audience of the running block or script, and returns the previous setting. Restore that
@@ -131,17 +111,8 @@ impl PubSub {
     /// Updates the counts of the other shards' subscribers. Call it before using them.
     #[inline]
     pub(crate) fn receive_announcements(&mut self, env: &Env) {
-        if env.shared.subscriptions.count() != self.received_announcements && self.fixed_audience.is_none() {
-            self.empty_inbox(env);
-        }
-    }
-
-    #[cold]
-    fn empty_inbox(&mut self, env: &Env) {
-        let (announcements, count) = env.shared.subscriptions.receive(env.id);
-        self.received_announcements = count;
-        for Announcement { from, kind, names, change } in announcements {
-            names.iter().for_each(|name| self.registry.on_announcement(kind, name, from, change));
+        if self.fixed_audience.is_none() {
+            self.registry.receive_announcements(&env.shared.subscriptions);
         }
     }
 
