@@ -1,32 +1,34 @@
 //! A node-wide filter of the keys that clients may cache. Pipelined writes of other keys need no locks to order their
 //! invalidations (`shard/sequenced/placing.rs`).
 //!
+//! Keys cannot leave a Bloom filter, so it is *renewed* (`shard/push/tracking/renewal.rs`). Each word has two halves:
+//! lookups read the current one, and the next one holds the keys that were added since the renewal began.
+//!
 //! Invariants
-//! - A key that a tracking client has begun to read is in the filter until no client tracks. Other keys may appear to
-//!   be in it too.
+//! - A key is in the filter while a read of it is recorded, or in flight without a lock. Other keys may appear to be too.
 //! - A key enters before its read takes effect. So a write that has its place and then misses the key precedes the read.
 
 use std::hash::BuildHasher;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use rapidhash::quality::RandomState;
 
 use crate::base::memory;
 
-/// The size of the filter: 256 KiB. After reads of 20 000 keys, less than one other key in 1000 appears to be cached.
-const WORDS: usize = 32 << 10;
+/// The size of the filter: 512 KiB. With 20 000 keys, less than one other key in 1000 appears to be cached.
+const WORDS: usize = 64 << 10;
+/// Where the indexes of a key's bits are in its hash.
+const BIT_SHIFTS: [u32; 4] = [40, 46, 52, 58];
+const CURRENT_HALF: u64 = u32::MAX as u64;
 
 #[derive(Default)]
 pub(crate) struct CachedKeys {
     /// The number of clients that have tracking on.
     clients: AtomicUsize,
-    /// Held to change `clients`, so that no client begins while the last one's keys are removed.
-    changing: Mutex<()>,
     /// Allocated by the first read.
     words: OnceLock<&'static [AtomicU64]>,
-    has_keys: AtomicBool,
     hasher: RandomState,
 }
 
@@ -37,28 +39,25 @@ impl CachedKeys {
     }
 
     pub(crate) fn add_client(&self) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.clients.fetch_add(1, SeqCst);
     }
 
     pub(crate) fn remove_client(&self) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.clients.fetch_sub(1, SeqCst) == 1 && self.has_keys.swap(false, SeqCst) {
-            self.words.get().copied().into_iter().flatten().for_each(|word| word.store(0, Relaxed));
-        }
+        self.clients.fetch_sub(1, SeqCst);
     }
 
+    /// Returns whether no key has ever been added.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        !self.has_keys.load(SeqCst)
+    pub(crate) fn is_unused(&self) -> bool {
+        self.words.get().is_none()
     }
 
     pub(crate) fn add(&self, key: &[u8]) {
         let (at, bits) = self.bits_of(key);
+        let bits = in_both_halves(bits);
         let word = &self.words.get_or_init(new_words)[at];
-        if word.load(SeqCst) & bits != bits || self.is_empty() {
+        if word.load(SeqCst) & bits != bits {
             word.fetch_or(bits, SeqCst);
-            self.has_keys.store(true, SeqCst);
         }
     }
 
@@ -68,11 +67,42 @@ impl CachedKeys {
         self.words.get().is_some_and(|words| words[at].load(SeqCst) & bits == bits)
     }
 
+    /// Returns the least number of keys that the filter holds.
+    pub(crate) fn min_keys(&self) -> usize {
+        let set_bits = self.words().iter().map(|word| (word.load(Relaxed) & CURRENT_HALF).count_ones() as usize);
+        set_bits.sum::<usize>().div_ceil(BIT_SHIFTS.len())
+    }
+
+    /// Begins a renewal. The keys that are to stay must be added again before [`CachedKeys::end_renewal`].
+    pub(crate) fn begin_renewal(&self) {
+        self.update_words(|word| word & CURRENT_HALF);
+    }
+
+    pub(crate) fn end_renewal(&self) {
+        self.update_words(|word| in_both_halves(word >> u32::BITS));
+    }
+
+    fn update_words(&self, update: impl Fn(u64) -> u64) {
+        for word in self.words() {
+            _ = word.fetch_update(SeqCst, SeqCst, |old| Some(update(old)).filter(|new| *new != old));
+        }
+    }
+
+    fn words(&self) -> &[AtomicU64] {
+        self.words.get().copied().unwrap_or_default()
+    }
+
+    /// Returns a key's word, and its bits in the current half.
     #[inline]
     fn bits_of(&self, key: &[u8]) -> (usize, u64) {
         let hash = self.hasher.hash_one(key);
-        (hash as usize % WORDS, [40, 46, 52, 58].iter().fold(0, |bits, shift| bits | 1 << ((hash >> shift) % 64)))
+        let bits = BIT_SHIFTS.iter().fold(0, |bits, shift| bits | 1 << ((hash >> shift) % u64::from(u32::BITS)));
+        (hash as usize % WORDS, bits)
     }
+}
+
+fn in_both_halves(bits: u64) -> u64 {
+    bits << u32::BITS | bits
 }
 
 fn new_words() -> &'static [AtomicU64] {
@@ -88,17 +118,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_stay_until_the_last_client_leaves() {
+    fn a_renewal_keeps_the_keys_that_are_added_again() {
         let cached = CachedKeys::default();
         let key = |number: u32| format!("key:{number}").into_bytes();
         let found = |numbers: std::ops::Range<u32>| numbers.filter(|number| cached.may_contain(&key(*number))).count();
-        cached.add_client();
-        cached.add_client();
         (0..20_000).for_each(|number| cached.add(&key(number)));
-        cached.remove_client();
+        assert!(found(20_000..40_000) < 20);
+        assert!((17_000..=20_000).contains(&cached.min_keys()));
+        cached.begin_renewal();
+        (0..5000).for_each(|number| cached.add(&key(number)));
         assert_eq!(found(0..20_000), 20_000);
-        assert!(found(20_000..40_000) < 200);
-        cached.remove_client();
-        assert!(cached.is_empty() && found(0..20_000) == 0);
+        cached.end_renewal();
+        assert_eq!(found(0..5000), 5000);
+        assert!(found(5000..20_000) < 15);
+        cached.begin_renewal();
+        cached.end_renewal();
+        assert_eq!(cached.min_keys(), 0);
     }
 }

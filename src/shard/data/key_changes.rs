@@ -61,7 +61,7 @@ impl ObservedKeys<'_> {
     /// Runs the key-change hooks for keys that were lent to another shard and have been returned. The borrowing shard
     /// has already sent the tracking invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
-        self.run_hooks(io, &checkout.changes, |keys, key, _| keys.tracking.restore_readers(checkout, key));
+        self.run_hooks(io, &checkout.changes, |keys, key, _| keys.tracking.restore_readers(keys.env, checkout, key));
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.

@@ -261,7 +261,7 @@ impl Shard {
                 self.monitors.write_to_local_monitors(&self.env, &mut self.clients, &mut self.pubsub, &line)
             }
             Notice::KeysRead { keys, reader, .. } => {
-                self.tracking.remember_keys(&keys, reader);
+                self.tracking.remember_keys(&self.env, &keys, reader);
                 self.read_tracker().on_tracking_table_grown();
             }
             Notice::TracksPrefixes(socket, settings) => {

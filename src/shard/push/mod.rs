@@ -106,6 +106,7 @@ impl ReadTracker<'_> {
     /// stops recording key changes once it is empty. Runs ten times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
         self.tracking.forget_departed_clients(self.env);
+        self.tracking.start_renewals(self.env);
         self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);

@@ -63,7 +63,7 @@ fn a_read_is_invalidated_once() {
     let mut tracking = Tracking::new(1);
     tracking.set_shards(1);
     clients.with_client(SOCKET, |_, client| tracking.enable(&env, &mut io, client, Settings::default()));
-    tracking.remember_keys(&[b"k"[..].into()], Reader::new(0, SOCKET, 0));
+    tracking.remember_keys(&env, &[b"k"[..].into()], Reader::new(0, SOCKET, 0));
     for expected in [">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n", ""] {
         let mut invalidator = Invalidator { tracking: &mut tracking, env: &env, clients: &mut clients };
         invalidator.invalidate(b"k", None, Place::Last, Cause::Command);

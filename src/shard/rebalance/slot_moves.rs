@@ -168,7 +168,7 @@ impl SlotMover<'_> {
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
         let counters = &mut self.metrics.stats.counters;
         Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, counters).on_keys_moved_in();
-        self.tracking.insert_slots(readers);
+        self.tracking.insert_slots(self.env, readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
         // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its

@@ -219,6 +219,10 @@ impl Part {
         counts.replace(slot, before, self.size());
     }
 
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.entries.iter().map(|entry| &*entry.key)
+    }
+
     pub(crate) fn into_keys(self) -> impl Iterator<Item = (Box<[u8]>, Readers)> {
         self.entries.into_iter().map(|Entry { key, readers }| (key, readers))
     }
@@ -344,6 +348,20 @@ impl Table {
             self.counts.replace(slot, Size::NONE, part.size());
             assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two shards");
         }
+    }
+
+    /// Visits the keys of whole slots from `first` on, until it has seen `min_keys`. Returns the slot at which to
+    /// continue, or `None` at the end of the table.
+    pub(crate) fn visit_keys(&self, first: u16, min_keys: usize, mut visit: impl FnMut(&[u8])) -> Option<u16> {
+        let mut visited = 0;
+        for (&slot, part) in self.parts.range(first..) {
+            if visited >= min_keys {
+                return Some(slot);
+            }
+            part.keys().for_each(&mut visit);
+            visited += part.entries.len();
+        }
+        None
     }
 
     /// Removes the readers that `keeps` rejects, visiting about `max_visits` buckets and readers from `cursor` on.

@@ -12,6 +12,7 @@
 
 use super::{Invalidator, Tracking};
 use crate::keyspace::{ChangeKind, Changes, Keyspace};
+use crate::shard::Env;
 use crate::shard::data::key_changes::{Author, with_causes};
 use crate::tracking::{Place, Reader, Table};
 use crate::transaction::checkout::CheckOut;
@@ -27,9 +28,10 @@ impl Tracking {
     }
 
     /// For a lent key that was changed, keeps only the tracking clients that read the key after the change.
-    pub(crate) fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
+    pub(crate) fn restore_readers(&mut self, env: &Env, checkout: &CheckOut, key: &[u8]) {
         self.table.take(key);
         if let Some(readers) = checkout.readers.get(key) {
+            env.shared.tracking.cached.add(key);
             readers.for_each(|reader| self.table.remember(key, reader));
         }
     }
@@ -72,9 +74,6 @@ impl Tracking {
             return;
         }
         checkout.readers = checkout.writable_keys().filter_map(|(_, key)| self.borrowed.remove_entry(key)).collect();
-        if self.borrowed.is_empty() {
-            self.borrowed.shrink_to_fit();
-        }
     }
 
     /// Records a tracking client as a reader of each of `keys` that is borrowed for writing.

@@ -18,17 +18,18 @@ mod borrowed;
 mod delivery;
 mod departures;
 mod output;
+pub(in crate::shard) mod renewal;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use hashbrown::HashMap;
-
 pub(crate) use output::{send_missed_invalidations, write_last_invalidation};
 
 use self::departures::Departures;
+use self::renewal::Renewal;
 use crate::base::memory;
+use crate::base::shrinking::Map;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -68,9 +69,9 @@ pub(crate) struct Tracking {
     texts: Texts,
     routes: RouteCache,
     /// For each key that this shard has borrowed for writing, the tracking clients that have read it.
-    borrowed: HashMap<Box<[u8]>, Readers>,
+    borrowed: Map<Box<[u8]>, Readers>,
     /// The tracking tables that came with borrowed tables of keys, by owner.
-    borrowed_tables: HashMap<usize, Box<Table>>,
+    borrowed_tables: Map<usize, Box<Table>>,
     /// While `table` is lent to another shard: whether it had any keys.
     lent_table_has_keys: Option<bool>,
     /// Invalidations for the clients of other shards, by shard.
@@ -91,6 +92,7 @@ pub(crate) struct Tracking {
     /// Picks the keys to evict from a full tracking table.
     rng: Rng,
     departures: Departures,
+    renewal: Renewal,
     /// The size of the node's data after the table was last fitted into `maxmemory`. `None` without that limit.
     fitted_node_bytes: Option<usize>,
 }
@@ -103,8 +105,8 @@ impl Tracking {
             clients: 0,
             texts: Texts::default(),
             routes: RouteCache::default(),
-            borrowed: HashMap::new(),
-            borrowed_tables: HashMap::new(),
+            borrowed: Map::default(),
+            borrowed_tables: Map::default(),
             lent_table_has_keys: None,
             outgoing: Vec::new(),
             has_outgoing: false,
@@ -115,6 +117,7 @@ impl Tracking {
             lost_slots: BTreeSet::new(),
             rng: Rng::new(seed),
             departures: Departures::default(),
+            renewal: Renewal::default(),
             fitted_node_bytes: None,
         }
     }
@@ -151,7 +154,7 @@ impl Tracking {
             }
             is_cached
         };
-        !(cached.is_empty() && self.prefixes.is_empty()) && commands.any(writes_one)
+        !(cached.is_unused() && self.prefixes.is_empty()) && commands.any(writes_one)
     }
 
     #[inline]
@@ -172,7 +175,8 @@ impl Tracking {
     }
 
     /// Adds the tracking table entries of slots that arrive from another shard.
-    pub(crate) fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
+    pub(crate) fn insert_slots(&mut self, env: &Env, readers: Vec<(u16, Part)>) {
+        readers.iter().flat_map(|(_, part)| part.keys()).for_each(|key| env.shared.tracking.cached.add(key));
         self.table.insert_slots(readers);
         self.departures.on_slots_received();
     }
@@ -289,8 +293,11 @@ impl Tracking {
     }
 
     /// Records that a client of another shard has read keys of this shard.
-    pub(crate) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
-        keys.iter().for_each(|key| self.table.remember_reported(key, reader));
+    pub(crate) fn remember_keys(&mut self, env: &Env, keys: &[Box<[u8]>], reader: Reader) {
+        for key in keys {
+            env.shared.tracking.cached.add(key);
+            self.table.remember_reported(key, reader);
+        }
     }
 
     /// Allocates the id of a flush that this shard is about to coordinate on `shards` shards.
