@@ -123,6 +123,12 @@ pub(crate) fn limit_open_files(pid: u32, to: u64) {
     assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
 }
 
+/// Returns what each of a process's descriptors refers to.
+pub(crate) fn open_files(pid: u32) -> Vec<String> {
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").flatten();
+    descriptors.filter_map(|entry| Some(std::fs::read_link(entry.path()).ok()?.display().to_string())).collect()
+}
+
 pub(crate) fn threads(pid: u32) -> usize {
     tasks(pid).count()
 }

@@ -6,7 +6,7 @@
 //!
 //! `BASALT_CHURN_SECONDS` prolongs the test to that time. `BASALT_TEST_SEED` sets the seed.
 
-use crate::common::{Conn, Rng, Server, wait_until};
+use crate::common::{Conn, Rng, Server, proc, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -212,10 +212,6 @@ fn run(churn: &Churn, seconds: u64) {
     });
 }
 
-fn descriptors(server: &Server) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("it runs").count()
-}
-
 /// Returns the sum of an INFO field over all shards.
 fn sum_over_shards(conn: &mut Conn, field: &str) -> u64 {
     let info = conn.ok("INFO shards").text();
@@ -236,7 +232,7 @@ fn after_churn_the_node_is_at_rest() {
     if !server.is_basalt_or_skip("a shard's locked keys") {
         return;
     }
-    let descriptors_before = descriptors(&server);
+    let descriptors_before = proc::open_files(server.pid()).len();
     let churn = Churn {
         port: server.port,
         seed: crate::common::seed(),
@@ -260,7 +256,7 @@ fn after_churn_the_node_is_at_rest() {
         wait_until(figure, || sum_over_shards(&mut conn, figure) == 0);
     }
     // Allow for this test's own connection.
-    wait_until("descriptors are closed", || descriptors(&server) <= descriptors_before + 1);
+    wait_until("descriptors are closed", || proc::open_files(server.pid()).len() <= descriptors_before + 1);
     conn.ok("FLUSHALL");
     // The shards release their cached buffers gradually.
     let at_rest = info(&mut conn, "used_memory_startup") + (8 << 20);

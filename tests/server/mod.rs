@@ -35,6 +35,7 @@ mod pinning;
 mod pressure;
 mod protocol;
 mod reply_order;
+mod returning;
 mod sessions;
 mod short_commands;
 mod slot_moves;
