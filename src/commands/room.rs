@@ -74,11 +74,14 @@ impl Room {
     #[inline]
     pub(super) fn reserve(ctx: &Ctx<'_>, bytes: usize) -> Result<Room, Error> {
         let room = Room::of(ctx);
-        if !room.begin_step(bytes) || room.promise(bytes, ceiling(room.limit)) {
-            Ok(room)
-        } else {
-            Err(Error::OutOfMemory)
-        }
+        room.extend(bytes).map(|()| room)
+    }
+
+    /// Adds room for `bytes`. The command must have allocated its earlier steps.
+    #[inline]
+    pub(super) fn extend(&self, bytes: usize) -> Outcome {
+        let fits = !self.begin_step(bytes) || self.promise(bytes, ceiling(self.limit));
+        if fits { Ok(()) } else { Err(Error::OutOfMemory) }
     }
 
     /// Checks that a result of about `bytes`, which is already in memory, may be stored.

@@ -164,6 +164,10 @@ fn sort_is_refused_before_it_multiplies_the_values_of_its_pattern() {
         assert!(node.server().peak_rss() < peak_before + 50 * MIB);
         assert_eq!(conn.cmd("EXISTS result").int(), 0);
         assert_eq!(conn.cmd("SORT visits LIMIT 0 5 GET page* GET nothing GET # STORE result").int(), 15);
+        // These 40 MB fit once they are compressed.
+        conn.ok("CONFIG SET list-compress-depth 1");
+        (0..10).for_each(|note| _ = conn.ok(&format!("SETRANGE note{note} 20000 x")));
+        assert_eq!(conn.cmd("SORT visits GET note* STORE result").int(), 2000);
     }
 }
 

@@ -562,15 +562,30 @@ pub(crate) fn propagated_command_count(key: &[u8], result: &StringList) -> usize
     1 + result.len().div_ceil(elements_per_chunk(ELEMENTS_PER_COMMAND, &[key]))
 }
 
+/// Takes the list's room in steps, because compression may make it far smaller than its elements.
+fn build_list(ctx: &Ctx<'_>, result: &StringList) -> Result<List, Error> {
+    const STEP_BYTES: usize = 256 << 10;
+    let (room, mut list) = (Room::of(ctx), List::new(ctx.encodings.list_compress_depth));
+    let mut next = 0;
+    while next < result.len() {
+        let (first, mut bytes) = (next, 0);
+        while next < result.len() && bytes < STEP_BYTES {
+            bytes += 1 + result.element(next).len();
+            next += 1;
+        }
+        room.extend(bytes)?;
+        (first..next).for_each(|index| list.push(Side::Back, result.element(index)));
+    }
+    Ok(list)
+}
+
 /// Replaces the value at `key` with `result` as a list, or deletes the key if `result` is empty. Replies with the
 /// length.
 pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) -> Outcome {
     let len = result.len();
-    let _room = Room::reserve(ctx, len + result.elements().map(<[u8]>::len).sum::<usize>())?;
     if len > 0 {
+        let mut list = build_list(ctx, result)?;
         ctx.keys.announce_overwrite(key, Kind::List);
-        let mut list = List::new(ctx.encodings.list_compress_depth);
-        (0..len).for_each(|index| list.push(Side::Back, result.element(index)));
         list.after_loading(ctx.encodings.list);
         if list.may_be_compact() {
             with_scratch(|bytes| {
