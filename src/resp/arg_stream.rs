@@ -92,6 +92,13 @@ impl ArgStream {
         }
     }
 
+    /// Prefetches the room for a small command that will be pushed soon.
+    #[inline(always)]
+    pub(crate) fn prefetch_room(&self) {
+        prefetch::for_append(&self.buf, 6);
+        prefetch::for_append(&self.buf, 7);
+    }
+
     /// Prefetches the two cache lines that hold most small commands.
     #[inline]
     pub(crate) fn prefetch(&self, ArgsAt(at): ArgsAt) {

@@ -277,6 +277,7 @@ impl Bundle {
         for (OneKey { id, flags, args, hash, .. }, &owner) in commands.zip(&series.owners[..series.count]) {
             let command = self.entries.len() as u32;
             let part = self.part_for(owner);
+            part.prefetch_room();
             let at = part.args.end();
             let KeyHash { slot, hash } = hash;
             let mode = mode_of(CombinedFlags::of_flags(flags));

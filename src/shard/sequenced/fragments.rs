@@ -114,6 +114,7 @@ impl Shard {
             count += 1;
             let Role::Whole(at) = fragment.role else { continue };
             let args = part.args.get(at);
+            output.prefetch_room();
             let call = Call {
                 hash: Some(fragment.key_hash()),
                 ..Call::of_sequenced(&self.env.commands, &unit.origin, fragment.id)

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::inbox::Link;
+use crate::base::prefetch;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
@@ -123,6 +124,13 @@ impl Output {
         self.extras.get_or_insert_default()
     }
 
+    /// Prefetches the room for later results, which the sender has read when the part was last used.
+    #[inline(always)]
+    pub(super) fn prefetch_room(&self) {
+        prefetch::for_append(&self.pieces, 2);
+        prefetch::for_append(&self.replies.buf, 2);
+    }
+
     /// Notes that the last piece has logged the writes up to `end`.
     #[inline]
     pub(super) fn note_writes(&mut self, end: LogMark) {
@@ -191,6 +199,13 @@ impl Part {
             self.reserve(1);
         }
         self.fragments.push(fragment);
+    }
+
+    /// Prefetches the room for later commands, which the owner has read when the part was last used.
+    #[inline(always)]
+    pub(super) fn prefetch_room(&self) {
+        prefetch::for_append(&self.fragments, 2);
+        self.args.prefetch_room();
     }
 
     /// Makes room for `count` more fragments.
