@@ -1,6 +1,7 @@
 //! Describes connections as CLIENT LIST entries: a shard's clients, and the control executor's replication links.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use super::replication;
 use crate::commands::Error;
@@ -106,6 +107,11 @@ pub(crate) fn describe_connection(
 
 /// Returns the control executor's replication links as CLIENT LIST entries.
 pub(super) async fn links(call: &TaskCall) -> Result<Vec<ClientInfo>, Error> {
+    let may_have_links =
+        |env: &Env| env.role.is_replica() || env.shared.replication.replicas.load(Ordering::Relaxed) > 0;
+    if !call.here(|shard, _| may_have_links(&shard.env)) {
+        return Ok(Vec::new());
+    }
     let status = replication::status(call).await?;
     let (now_ms, executor) = call.here(|shard, _| (shard.env.now.steady_ms, shard.env.shards()));
     let mut links: Vec<ClientInfo> = status.replicas.iter().map(|replica| describe_replica(replica, now_ms)).collect();
