@@ -116,11 +116,10 @@ impl Shard {
         known: LookaheadHints,
         rest: &[u8],
     ) -> Step {
-        let owner = known.command.filter(|id| self.env.commands.get(*id).accepts(args));
-        let owner = owner.and_then(|id| shard_of_script(&self.env, id, args));
+        let id = known.command.filter(|id| self.env.commands.get(*id).accepts(args));
         let busy_clients = self.transactions.runs.count() + self.fairness.queued_clients() + self.batches.crowd();
-        self.dispatch.borrowing.keeps_script = owner.is_some_and(|owner| owner != self.env.id)
-            && busy_clients < threshold!(SENDING_CROWD)
+        self.dispatch.borrowing.keeps_script = busy_clients < threshold!(SENDING_CROWD)
+            && id.and_then(|id| shard_of_script(&self.env, id, args)).is_some_and(|owner| owner != self.env.id)
             && self.gates.may_join_run(&self.env, client)
             && self.dispatch.borrowing.should_plan()
             && self.dispatch.begins_series_of_scripts(&self.env, client, args, rest);
