@@ -206,6 +206,11 @@ impl Load {
                 > SIGNIFICANT_RATIO * (self.idle_share() + SATURATION_THRESHOLD)
     }
 
+    /// Returns whether so many clients wait for the node that it limits their throughput.
+    pub(super) fn has_queue(&self) -> bool {
+        self.total.queued > self.total.clients / 4.0
+    }
+
     pub(super) fn is_saturated(&self) -> bool {
         self.idle_share() < SATURATION_THRESHOLD && self.total.parks < SATURATION_THRESHOLD * self.total.rounds()
     }

@@ -60,6 +60,8 @@ const MIN_THROUGHPUT_PER_SHARD: f64 = 2.0 / 3.0;
 /// The bounds of the total throughput that [`MIN_THROUGHPUT_PER_SHARD`] requires, relative to its earlier value. A loss
 /// of a fifth is never noise, and a gain of 5% is worth any CPU time.
 const REQUIRED_THROUGHPUT: RangeInclusive<f64> = 0.8..=1.05;
+/// The throughput after an increase, relative to its earlier value, that is too high to be noise.
+const PROVEN_THROUGHPUT: f64 = 1.15;
 /// How long after an increase in the shard count it can still be reverted.
 const TRIAL_MS: u64 = 3_000;
 /// How long the shard count may not grow after an increase was reverted. Each repetition multiplies the time by eight.
@@ -135,6 +137,7 @@ impl CountChooser {
             self.last_full_speed_ms = now_ms;
         }
         let (shards, reason) = self.target_count(load, hot, now_ms, max_shards);
+        let shards = if reason == Reason::Contention { shards } else { shards.max(self.proven_count(load)) };
         let shards = shards.max(min_shards);
         if let Some(before) = self.count_before_failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
             return (before.min(shards), Reason::Loss);
@@ -236,6 +239,15 @@ impl CountChooser {
         now_ms < self.barred_ms + self.bar_lasts_ms && load.has_shape_of(&self.barred)
     }
 
+    /// Returns the fewest shards that a measured gain proves necessary, whatever the model predicts. A gain counts only
+    /// if it is clear, and clients still queue: otherwise their demand may simply have risen.
+    fn proven_count(&self, load: &Load) -> usize {
+        let has_gained = |baseline: &Load| {
+            baseline.active < load.active && load.total.commands > PROVEN_THROUGHPUT * baseline.total.commands
+        };
+        self.baseline.filter(|baseline| has_gained(baseline) && load.has_queue()).map_or(1, |it| it.active + 1)
+    }
+
     /// Detects an increase in the shard count that did not pay for reasons outside the model, such as locks, and
     /// returns the previous count. Either throughput is below [`REQUIRED_THROUGHPUT`], or `target` is no larger than
     /// the previous count. Clients must also be queueing, because a load whose demand is met cannot gain throughput.
@@ -248,7 +260,7 @@ impl CountChooser {
         let required =
             (MIN_THROUGHPUT_PER_SHARD * growth).clamp(*REQUIRED_THROUGHPUT.start(), *REQUIRED_THROUGHPUT.end());
         let falls_short = load.age_ms >= SETTLED_MS && total.commands < required * baseline.total.commands;
-        (total.queued > total.clients / 4.0 && (falls_short || target <= baseline.active)).then_some(baseline.active)
+        (load.has_queue() && (falls_short || target <= baseline.active)).then_some(baseline.active)
     }
 
     /// Returns the next shard count to try, and the reason to report if that count is larger than the current one.

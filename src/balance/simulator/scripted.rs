@@ -244,3 +244,16 @@ fn two_equally_hot_slots_are_not_isolated_alternately() {
     assert_ne!(node.map.shard_of(HOT_SLOT), node.map.shard_of(HOT_SLOT + 1000));
     assert!(node.changes <= 2, "{}", node.changes);
 }
+
+/// The figures of MULTI blocks on two CPUs that the clients share. The model expects no gain there.
+#[test]
+fn a_measured_gain_outweighs_the_model() {
+    let (_, decisions) = run_scenario_on(2, 10, |_, active| {
+        let (commands, busy, waited, queued) =
+            if active == 1 { (1320e3, 0.78, 0.22, 0.0) } else { (1720e3, 1.32, 0.56, 20.0) };
+        let work = LoadMetrics { commands, reads: commands / 40.0, executing: 0.6, ..LoadMetrics::default() };
+        let total = LoadMetrics { busy, waited, queued, clients: 64.0, ..work };
+        Sample { total, processors: Some(if active == 1 { 1.65 } else { 1.45 }), ..Sample::default() }
+    });
+    assert_eq!(decisions.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2]);
+}
