@@ -406,10 +406,13 @@ impl Shard {
         client.paused_by.add(PauseReason::TASK);
         self.slot_moves.begin_call();
         let call = TaskCall::of_client(core, &self.env, client, id, args);
+        // The state of a task such as INFO takes kilobytes, and many clients may send it at once.
+        let transit = transit::Transit::of(size_of::<F>());
         tasks.spawn(async move {
             let started = clock::ticks();
             let outcome = crash::noting_command(id, pin!(work(call.clone()))).await;
             call.here(|shard, io| shard.finish_call(io, &call, id, outcome, started));
+            drop(transit);
         });
     }
 
