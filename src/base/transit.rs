@@ -136,6 +136,12 @@ impl Reservation {
     pub(crate) fn merge(&mut self, mut other: Reservation) {
         self.0 += std::mem::take(&mut other.0);
     }
+
+    /// Gives up `bytes`, or as many as there are.
+    pub(crate) fn release(&mut self, bytes: usize) {
+        let released = Reservation(bytes.min(self.0));
+        self.0 -= released.0;
+    }
 }
 
 impl Drop for Reservation {
@@ -202,9 +208,11 @@ impl Headroom {
         self.bytes + self.overdraft_bytes
     }
 
-    /// Returns a credit that several requests can get at once, however little room is left.
-    pub(crate) fn small_share(self) -> usize {
-        self.with_overdraft().saturating_sub(self.used_bytes).min(self.bytes) / SMALL_SHARE_DIVISOR / 2
+    /// Returns whether the oldest waiter may take `bytes`. If they cannot fit beside anything, it tries once the headroom
+    /// is no longer tight.
+    pub(crate) fn admits_oldest(self, bytes: usize) -> bool {
+        self.shortage(bytes + RESERVED_BYTES.load(Relaxed)) <= self.overdraft_bytes / 2
+            || !self.is_tight() && (self.admits_value(bytes) || bytes > self.with_overdraft())
     }
 
     /// Returns whether `bytes` may be reserved now.
@@ -212,15 +220,24 @@ impl Headroom {
         bytes <= self.max_credit(RESERVED_BYTES.load(Relaxed))
     }
 
-    /// Returns half of the free headroom, but nothing of the last quarter, in which the oldest waiter finishes. Small
-    /// requests may use that and the overdraft, and so continue while a slow reader, a replica or a snapshot holds the rest.
+    /// Returns the most that a large reply may take now.
+    pub(crate) fn room_for_reply(self) -> usize {
+        self.max_large_credit(RESERVED_BYTES.load(Relaxed))
+    }
+
+    /// Returns half of the free headroom, but nothing of the last quarter, in which the oldest waiter finishes.
+    fn max_large_credit(self, reserved_bytes: usize) -> usize {
+        let free = self.bytes.saturating_sub(self.used_bytes + reserved_bytes);
+        (free / 2).min(free.saturating_sub(self.half() / 2))
+    }
+
+    /// Small requests may also use the last quarter and the overdraft, and so continue while a slow reader, a replica or
+    /// a snapshot holds the rest.
     fn max_credit(self, reserved_bytes: usize) -> usize {
-        let taken = self.used_bytes + reserved_bytes;
-        let small = self.with_overdraft().saturating_sub(taken) / SMALL_SHARE_DIVISOR;
+        let small = self.with_overdraft().saturating_sub(self.used_bytes + reserved_bytes) / SMALL_SHARE_DIVISOR;
         // A simulated shortage leaves the overdraft as it is.
         let small = if self.bytes == swarm::max_headroom_bytes() { 0 } else { small };
-        let free = self.bytes.saturating_sub(taken);
-        (free / 2).min(free.saturating_sub(self.half() / 2)).max(small)
+        self.max_large_credit(reserved_bytes).max(small)
     }
 
     pub(crate) fn reserve(self, bytes: usize) -> Option<Reservation> {
@@ -279,7 +296,7 @@ pub(crate) fn may_allocate_for(work: Work) -> bool {
     (work.bytes <= SMALL_BYTES || has_room_for(work)) && !swarm::refuses_memory()
 }
 
-/// Returns whether a reply may allocate `bytes`. Many replies of moderate size can outgrow their credit together, so
+/// Returns whether a reply may allocate `bytes`. Many replies of moderate size can exhaust the memory together, so
 /// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
     let is_checked = bytes > SMALL_BYTES || bytes > SMALL_BYTES / SMALL_SHARE_DIVISOR && Headroom::now().is_fatal();

@@ -44,7 +44,7 @@ impl Keyspace {
 
 impl CopyReader {
     /// Calls `read` with a database that contains only the copied key.
-    pub(crate) fn read<R>(&mut self, mut copy: KeyCopy, now: Now, read: impl FnOnce(KeyView<'_>) -> R) -> R {
+    pub(crate) fn read<R>(&mut self, copy: &mut KeyCopy, now: Now, read: impl FnOnce(KeyView<'_>) -> R) -> R {
         let keys = &mut *self.0;
         if let Some(entry) = copy.entry.take() {
             keys.insert(0, copy.hash, entry);

@@ -62,7 +62,6 @@ pub use compaction::Compaction;
 pub use compression::{CompressionStep, Compressor, HotLimits};
 pub(crate) use copies::{CopyReader, KeyCopy};
 pub use entry::compressed::CompressionTotals;
-pub(crate) use entry::longest::max_copied_bytes;
 pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub(crate) use eviction::MAX_SAMPLING_ROUNDS;
 pub(crate) use eviction::Victims;

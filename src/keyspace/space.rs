@@ -214,6 +214,12 @@ impl Keyspace {
         self.stats
     }
 
+    /// Sets the hits and misses back to an earlier reading, for a read that will run again.
+    pub(crate) fn forget_lookups_since(&mut self, earlier: Stats) {
+        self.stats.hits = earlier.hits;
+        self.stats.misses = earlier.misses;
+    }
+
     pub fn reset_stats(&mut self) {
         self.stats = Stats::default();
         self.recorder.reset_stats();

@@ -30,7 +30,7 @@ pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub(crate) use cold::{ColdOutput, Render};
 pub use double::DoubleText;
 pub(crate) use output::{BLOCK_BYTES, Overflow};
-pub use output::{Mark, Out};
+pub use output::{Mark, Out, SMALL_REPLY_BYTES};
 #[cfg(any(test, fuzzing))]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Position, Proto, Writer, write_command};

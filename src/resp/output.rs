@@ -9,12 +9,16 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::attachment::{Attachment, MAX_REPLY_BYTES};
-use super::writer::{Proto, Writer};
+use super::writer::{BULK_FRAME_BYTES, Proto, Writer};
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{self, Transit, capacity_of};
 
 /// The size of the blocks in which pushed messages wait. A backlog wastes less than one block.
 pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
+/// A reply of up to this size never waits for memory.
+pub const SMALL_REPLY_BYTES: usize = 32 * 1024;
+/// A longer reply passes from one buffer to another by reference.
+const MAX_COPIED_REPLY_BYTES: usize = 128 * 1024;
 
 /// A position between two replies in an [`Out`]. It also counts attachments (values sent without a copy), because a
 /// byte offset alone would not show whether an attachment at that offset belongs to the earlier or the later reply.
@@ -70,6 +74,8 @@ pub struct Out {
     pub attached: Vec<(usize, Attachment)>,
     /// Total bytes held by the attachments. Maintained incrementally, because the length is checked after each reply.
     attached_bytes: usize,
+    /// What the last reply that found no memory has lost so far.
+    dropped_bytes: usize,
     transit: Transit,
 }
 
@@ -117,11 +123,32 @@ impl Out {
         // The small replies that follow must not need new memory.
         let kept_bytes = start.bytes + BLOCK_BYTES;
         let shrinks = self.buf.len() > 2 * kept_bytes;
+        self.count_dropped(self.buf.len() - start.bytes);
         self.truncate(start);
         if shrinks {
             self.buf.shrink_to(kept_bytes);
             self.count();
         }
+    }
+
+    #[inline]
+    pub(super) fn count_dropped(&mut self, bytes: usize) {
+        self.dropped_bytes = self.dropped_bytes.saturating_add(bytes);
+    }
+
+    /// Returns the memory that a reply needs which has just been dropped with [`Overflow::Headroom`].
+    pub(crate) fn dropped_bytes(&self) -> usize {
+        self.dropped_bytes
+    }
+
+    /// Makes room for a reply of known size in one step. Returns false if the node lacks the memory.
+    pub(crate) fn reserve_for_reply(&mut self, bytes: usize) -> bool {
+        let fits = transit::may_extend_reply(self.buf.len() + bytes);
+        if fits {
+            self.buf.reserve_exact(bytes + BULK_FRAME_BYTES);
+            self.count();
+        }
+        fits
     }
 
     /// Counts the buffers as in transit. Writing a string does that too, but writing a number or a status does not.
@@ -160,15 +187,20 @@ impl Out {
         if self.is_incomplete() {
             return false;
         }
-        // The buffer doubles, and is copied once more if its client is on another shard.
-        let fits = transit::may_extend_reply(3 * self.buf.len() + bytes);
+        let fits = transit::may_extend_reply(self.buf.len() + bytes);
         if fits {
             self.grow(bytes);
         } else {
             rare_path!("a reply finds no memory");
-            self.attach(Attachment::Omitted);
+            self.omit_rest();
         }
         fits
+    }
+
+    /// Makes the output incomplete.
+    pub(super) fn omit_rest(&mut self) {
+        self.dropped_bytes = 0;
+        self.attach(Attachment::Omitted);
     }
 
     /// Returns whether part of the output was omitted, so that it must not be sent.
@@ -224,20 +256,38 @@ impl Out {
     /// Turns the content of `buf` into attachments, which a send frees one by one.
     fn attach_buffer(&mut self) {
         rare_path!("output waits in blocks");
-        let full = std::mem::replace(&mut self.buf, Vec::with_capacity(threshold!(BLOCK_BYTES)));
+        let attached = self.attached.partition_point(|(offset, _)| *offset == 0);
+        self.attach_buffer_from(Mark { bytes: 0, attached }, threshold!(BLOCK_BYTES));
+    }
+
+    /// Turns a long reply after `start` into attachments, so that appending it to another buffer copies nothing. Returns
+    /// its new end. Earlier marks stay valid.
+    #[inline]
+    pub(crate) fn share_long_reply(&mut self, start: Mark) -> Mark {
+        if self.buf.len() - start.bytes > threshold!(MAX_COPIED_REPLY_BYTES).max(start.bytes) {
+            rare_path!("a long reply moves by reference");
+            self.attach_buffer_from(start, start.bytes);
+        }
+        self.end()
+    }
+
+    /// Turns the content after `start` into attachments, and copies the rest into a new buffer.
+    #[cold]
+    fn attach_buffer_from(&mut self, start: Mark, capacity: usize) {
+        let full = std::mem::replace(&mut self.buf, Vec::with_capacity(capacity));
+        self.buf.extend_from_slice(&full[..start.bytes]);
         let block = transit::share(full.capacity(), full);
-        self.attached_bytes += block.len();
-        let inside = self.attached.split_off(self.attached.partition_point(|(offset, _)| *offset == 0));
-        let mut from = 0;
-        for (offset, part) in inside {
+        self.attached_bytes += block.len() - start.bytes;
+        let mut from = start.bytes;
+        for (offset, part) in self.attached.split_off(start.attached) {
             if from < offset {
-                self.attached.push((0, block.slice(from..offset).into()));
+                self.attached.push((start.bytes, block.slice(from..offset).into()));
             }
-            self.attached.push((0, part));
+            self.attached.push((start.bytes, part));
             from = offset;
         }
         if from < block.len() {
-            self.attached.push((0, block.slice(from..).into()));
+            self.attached.push((start.bytes, block.slice(from..).into()));
         }
         self.count();
     }
@@ -439,6 +489,28 @@ mod tests {
         });
         assert_eq!((written, out.to_vec()), (Ok(Overflow::Limit), b"+OK\r\n".to_vec()));
         assert!(out.transit.bytes() < 2 * BLOCK_BYTES && out.has_room_for(BLOCK_BYTES));
+    }
+
+    #[test]
+    fn a_dropped_reply_reports_the_memory_that_it_needs() {
+        let write = |out: &mut Writer<'_>| (0..3000).for_each(|len| out.bulk(&vec![b'v'; len]));
+        let (mut out, mut whole) = (Out::from(b"+OK\r\n".to_vec()), Out::default());
+        write(&mut Writer::new(&mut whole, Proto::Resp2));
+        out.omit_rest();
+        write(&mut Writer::new(&mut out, Proto::Resp2).with_limit(MAX_REPLY_BYTES));
+        assert_eq!(out.dropped_bytes(), whole.len());
+    }
+
+    #[test]
+    fn a_long_reply_is_shared_and_keeps_its_place() {
+        let mut out = Out::with(b"+OK\r\n", [(5, Bytes::from_static(b"earlier").into())]);
+        let start = out.end();
+        out.append(&Out::with(&[b'v'; 200_000], [0, 700].map(|at| (at, Bytes::from_static(b"inside").into()))));
+        let (expected, mut copy) = (out.to_vec(), Out::default());
+        let end = out.share_long_reply(start);
+        copy.append_range(&out, start..end);
+        assert_eq!((out.to_vec(), out.len(), copy.buf.len()), (expected.clone(), expected.len(), 0));
+        assert_eq!(copy.to_vec(), expected[12..]);
     }
 
     #[test]

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::attachment::{Attachment, RandomDraws};
 use super::double::DoubleText;
-use super::output::{Mark, Out};
+use super::output::{Mark, Out, SMALL_REPLY_BYTES};
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::transit;
+use crate::base::transit::{self, Headroom};
 use crate::tier::Stub;
 use crate::types::numbers::as_integer;
 
@@ -88,11 +88,13 @@ pub struct Writer<'a> {
     proto: Proto,
     /// The reply size limit in bytes. Once `out` exceeds it, further strings are omitted.
     max_bytes: usize,
+    /// The length of `out.buf` from which the reply may be dropped, or `usize::MAX` if it cannot be built again.
+    droppable_from: usize,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Out, proto: Proto) -> Writer<'a> {
-        Writer { out, proto, max_bytes: usize::MAX }
+        Writer { out, proto, max_bytes: usize::MAX, droppable_from: usize::MAX }
     }
 
     /// Limits the reply: strings are omitted once `out` exceeds `max_bytes`. The reply is then incomplete and must not
@@ -100,6 +102,14 @@ impl<'a> Writer<'a> {
     /// checked, because a few bytes of request can ask for kilobytes each.
     pub fn with_limit(self, max_bytes: usize) -> Writer<'a> {
         Writer { max_bytes, ..self }
+    }
+
+    /// Lets the reply be dropped while the headroom is short, once it is larger than [`SMALL_REPLY_BYTES`] from `start`
+    /// on. The writer then only counts the strings, for [`Out::dropped_bytes`]. `None` changes nothing.
+    #[inline(always)]
+    pub(crate) fn droppable_after(self, start: Option<Mark>) -> Writer<'a> {
+        let droppable_from = start.map_or(usize::MAX, |start| start.bytes + threshold!(SMALL_REPLY_BYTES));
+        Writer { droppable_from, ..self }
     }
 
     /// Returns the number of bytes left before the limit of [`Self::with_limit`], or `None` once the limit is exceeded.
@@ -167,7 +177,7 @@ impl<'a> Writer<'a> {
     pub fn bulk_with(&mut self, len: usize, append: impl FnOnce(&mut Vec<u8>)) {
         let bytes = len + BULK_FRAME_BYTES;
         if self.room().is_none() || !(self.out.has_room_for(bytes) || self.try_grow(bytes)) {
-            return;
+            return self.omit_bulk(len);
         }
         self.header(b'$', len as i64);
         let end = self.out.buf.len() + len;
@@ -182,7 +192,23 @@ impl<'a> Writer<'a> {
         if self.max_bytes == usize::MAX {
             self.out.grow(bytes);
         }
-        self.out.try_reserve(bytes)
+        self.may_take(self.out.buf.len() + bytes) && self.out.try_reserve(bytes)
+    }
+
+    /// Returns whether the reply may take memory to reach `end`. If not, the output is incomplete.
+    fn may_take(&mut self, end: usize) -> bool {
+        let drops = end > self.droppable_from && end > Headroom::now().room_for_reply();
+        if drops {
+            rare_path!("a reply is only measured");
+            self.out.omit_rest();
+        }
+        !drops
+    }
+
+    #[cold]
+    fn omit_bulk(&mut self, len: usize) {
+        let digits = len.checked_ilog10().unwrap_or(0) as usize + 1;
+        self.out.count_dropped(len + digits + "$\r\n\r\n".len());
     }
 
     pub fn bulk_str(&mut self, text: &str) {
@@ -221,6 +247,9 @@ impl<'a> Writer<'a> {
     pub(crate) fn bulk_owned(&mut self, bytes: Vec<u8>) {
         if bytes.len() < threshold!(ATTACH_MIN_BYTES) {
             return self.bulk(&bytes);
+        }
+        if self.room().is_none() || !self.may_take(self.out.buf.len() + bytes.len()) {
+            return self.omit_bulk(bytes.len());
         }
         self.bulk_shared(&transit::share(bytes.capacity(), bytes));
     }

@@ -36,7 +36,7 @@ pub(crate) struct Origin {
     /// Whether the client is classified as heavy, because it sends long pipelines or slow commands (see `usage.rs`).
     /// Commands of other clients may then run before this command.
     pub heavy: bool,
-    /// Whether the command has already waited for the credit for its reply.
+    /// Whether the command has waited for the credit for its reply, and so is not dropped again.
     pub has_credit: bool,
     pub routing: Routing,
 }

@@ -239,6 +239,8 @@ pub(crate) struct Blocked {
     pub extra_key: Option<usize>,
     /// The command's ID on the control executor, if it waits there for replica acknowledgements.
     pub ack_wait_id: Option<u64>,
+    /// Whether the command has been woken, and waits for the credit for its reply. A transaction then serves it.
+    pub is_dropped: bool,
     /// The total execution time of the command's attempts so far.
     pub nanoseconds: u64,
 }

@@ -269,6 +269,7 @@ fn find(connections: &mut [Option<Box<Connection>>], socket: SocketId) -> Option
 #[inline]
 fn assign_spare_buffer(spare: &mut Vec<Out>, client: &mut Client) {
     if client.output.ready.buf.capacity() == 0
+        && client.output.ready.is_empty()
         && let Some(spare) = spare.pop()
     {
         client.output.ready = spare;

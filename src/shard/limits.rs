@@ -1,6 +1,5 @@
 //! The bounds on a shard's queues and buffers, and what happens when they are reached.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use crate::session::limits::{
@@ -110,21 +109,20 @@ pub const MIN_OUTPUT_PAUSE_BYTES: usize = 32 * 1024;
 pub(crate) const UNREAD_OUTPUT_DIVISOR: usize = 16;
 /// The fraction of the unspent part that one client may take.
 pub(crate) const PAUSE_DIVISOR: usize = 4;
-/// The least credit that a request takes, and the largest reply that needs none. A shard also reads the node's headroom
-/// again when its memory in transit has changed by this much.
+/// The least credit that a request takes. A shard also reads the node's headroom again when its memory in transit has
+/// changed by this much.
 pub const MIN_CREDIT_BYTES: usize = 128 * 1024;
 /// The interval between two checks of a socket that is not read until its client stalls or headroom is freed.
 pub(crate) const INPUT_POLL: Duration = Duration::from_millis(2);
-/// The longest time that a large value with credit waits for memory.
+/// The longest time that a large value or reply waits for memory.
 pub const MAX_VALUE_WAIT_MS: u64 = 30_000;
 
-/// The output of one tick after which further clients wait for the next, as a fraction of `maxmemory` and at least. It
-/// includes the estimated replies of the sequenced commands in flight.
+/// The memory in transit that one tick may add before further clients wait, as a fraction of `maxmemory` and at least.
 pub(crate) const OUTPUT_PER_TICK_DIVISOR: usize = 160;
 pub const MIN_OUTPUT_PER_TICK_BYTES: usize = 2 << 20;
-/// The range of that estimate per key. The lower end bounds the error when large values follow small ones.
-pub(crate) const SEQUENCED_VALUE_BYTES: RangeInclusive<usize> = 128..=1 << 20;
-/// The longest time that clients wait for those commands, so that a stalled shard does not stop the others.
+/// Clients also wait while the bundles in flight read more than one key per this many bytes of that limit.
+pub(crate) const TICK_BYTES_PER_READ_KEY: usize = 2048;
+/// The longest time that clients wait for those bundles, so that a stalled shard does not stop the others.
 pub(crate) const TICK_HOLD_MS: u64 = 20;
 /// The change in a shard's sums of client memory at which it updates the node's, which all shards share.
 pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;

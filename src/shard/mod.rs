@@ -299,10 +299,7 @@ impl Service for Shard {
             || self.sequenced.is_deferred_read_due(&self.env, &self.clients, &self.client_memory);
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.
-            let waits = self
-                .client_memory
-                .tick
-                .waits_for_bundles(self.env.now.steady_ms, self.sequenced.expected_reply_bytes())
+            let waits = self.sequenced.has_enough_reads(&self.env, &self.client_memory)
                 || !has_turns && self.fairness.awaits_heavy_runs(&self.env, &self.transactions);
             if waits { io.poll_soon() } else { io.tick_again() }
         }
@@ -444,7 +441,7 @@ impl Shard {
     /// Resumes the clients and batches that are scheduled for this tick.
     fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.env.now.steady_ms, self.fairness.has_heavy_work(&self.batches));
-        self.client_memory.tick.begin_tick(self.env.now.steady_ms, self.sequenced.expected_reply_bytes());
+        self.client_memory.begin_tick();
         let is_stream_check_due = self.replication.late_reads.suspend_check(&self.env, io);
         // A task may have ended a pause.
         self.resume_after_pause(io);

@@ -4,7 +4,6 @@
 //! The modes decide whether keys are expired, evicted or removed with their slots, and which commands are admitted.
 //! [`ModeSwitch`] updates those parts when a mode changes. It runs no commands and closes no clients.
 
-use super::clients::memory::ClientMemory;
 use super::clients::pauses::Pauses;
 use super::cluster::{ClusterPart, SlotRemover};
 use super::data::Data;
@@ -26,7 +25,6 @@ pub(super) struct ModeSwitch<'a> {
     pub data: &'a mut Data,
     pub transactions: &'a mut Transactions,
     pub clients: &'a mut ClientTable,
-    pub client_memory: &'a ClientMemory,
     pub pauses: &'a mut Pauses,
     pub tracking: &'a mut Tracking,
     pub monitors: &'a Monitors,
@@ -74,7 +72,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &mut self.transactions,
             clients: &mut self.clients,
-            client_memory: &self.client_memory,
             pauses: &mut self.pauses,
             tracking: &mut self.tracking,
             monitors: &self.monitors,

@@ -149,10 +149,15 @@ fn clients() -> Table {
             "The node runs them although the client has not read, so its unread replies grow.",
         )
         .row(
-            "once half of [the headroom](memory.md#headroom) may be in use: size of a request; of a reply",
-            format!("{}; {}", bytes(runtime::FIRST_RECEIVE_BYTES), bytes(shard::MIN_CREDIT_BYTES)),
+            "size of a request, once half of [the headroom](memory.md#headroom) is in use",
+            bytes(runtime::FIRST_RECEIVE_BYTES),
             "A larger one must first reserve its memory (*credit*), and waits if it needs over half of the free \
-             headroom. The client that has waited longest gets its credit regardless.",
+             headroom. The client that has waited longest gets its credit as soon as it fits.",
+        )
+        .row(
+            "size of a reply that needs over half of the free headroom",
+            bytes(basalt::resp::SMALL_REPLY_BYTES),
+            "A read or script with a larger reply is undone, waits for credit in the same way, and runs again.",
         )
         .row(
             "unfinished requests that wait for credit",

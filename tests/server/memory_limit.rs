@@ -87,10 +87,10 @@ fn an_oversized_reply_leaves_the_other_replies_of_its_bundle_whole() {
     let (server, mut conn) = full_cache(&container);
     conn.argv(&["SET", "k", &"v".repeat(16_000)]);
     let (value, keys) = (conn.cmd("GET k"), ["k", "a", "b", "k"]);
-    let oversized = format!("MGET a b {}\r\n", "k ".repeat(1900));
+    let oversized = format!("MGET a b {}\r\n", "k ".repeat(7600));
     for _ in 0..10 {
         let mut clients: Vec<Conn> = (0..7).map(|_| server.conn()).collect();
-        // Small replies let the node put many keys into one bundle.
+        // Small replies open the clients' windows.
         (0..700).for_each(|turn| _ = clients[turn % 7].cmd("MGET a b c d"));
         server.signal(libc::SIGSTOP);
         clients[0].send_raw(oversized.as_bytes()).unwrap();

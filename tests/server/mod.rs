@@ -18,6 +18,7 @@ mod connections;
 mod core_endpoints;
 mod crashes;
 mod dormant_shards;
+mod dropped_replies;
 mod epoll;
 mod executors;
 mod group_tools;

@@ -143,18 +143,14 @@ fn a_stampede_of_large_writes_leaves_room_to_finish_them() {
 }
 
 #[test]
-fn a_long_mget_waits_for_credit_only_if_the_node_has_stored_long_strings() {
-    let writes = [format!("SET long {}", "v".repeat(9000)), "SETRANGE long 9000 x".into()];
-    for (container, write) in Container::of_each_version(128 * MIB).iter().zip(writes) {
-        let server = Launch::basalt().through(&[&container.wrapper()[..], &["env", "BASALT_SWARM="]].concat()).start();
+fn a_long_mget_of_short_strings_never_waits_for_credit() {
+    for (container, shards) in Container::of_each_version(128 * MIB).iter().zip(["1", "2"]) {
+        let launch = Launch::basalt().through(&[&container.wrapper()[..], &["env", "BASALT_SWARM="]].concat());
+        let server = launch.args(&["--shards", shards, "--shards-active", shards, "--maxmemory", "64mb"]).start();
         let mut conn = server.conn();
-        conn.ok("CONFIG SET maxmemory 64mb");
-        fill(&mut conn, 1);
-        for (write, waits) in [("SET short value", false), (write.as_str(), true)] {
-            conn.ok(write);
-            conn.ok(&format!("MGET{}", " short".repeat(5000)));
-            assert_eq!(server.log().contains("rare path: a reply waits for credit"), waits);
-        }
+        conn.ok(&format!("MSET a 1 b 2 long {}", "v".repeat(9000)));
+        assert_eq!(conn.ok(&format!("MGET{}", " a b".repeat(5000))).items().len(), 10_000);
+        assert!(!server.log().contains("waits for credit"), "{}", server.log());
     }
 }
 
@@ -215,8 +211,7 @@ fn a_burst_of_large_replies_stays_within_the_container_on_every_path() {
             conn.send_raw(lines.as_bytes()).unwrap();
             let expected = read(&mut conn);
             let mut clients = [(); 100].map(|()| server.conn());
-            // The node forgets that reply, and sees small ones instead.
-            std::thread::sleep(Duration::from_millis(400));
+            // Small replies open the clients' windows.
             clients.iter_mut().for_each(|client| (0..3).for_each(|_| _ = client.ok("MGET a b c d")));
             std::thread::scope(|scope| {
                 server.signal(libc::SIGSTOP);

@@ -161,7 +161,6 @@ impl Entry {
     fn with_compressed_value(&self, inline: &[u8], tail: &[u8], plain_bytes: usize) -> Entry {
         let Ok(tail_bytes) = u16::try_from(tail.len()) else { unreachable!("a tail of {} bytes", tail.len()) };
         assert!(inline.len() >= HEADER_BYTES);
-        super::longest::note_string(plain_bytes);
         // Both encodings have the same layout.
         let mut entry = self.with_value(StoredValue::Inline(inline));
         let tail = Box::into_raw(Box::<[u8]>::from(tail)).cast();

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{SHARED_BYTES, longest, parse_canonical};
+use super::{SHARED_BYTES, parse_canonical};
 use crate::keyspace::{Kind, NewCollection, NewStr};
 use crate::types::{Object, never_packed};
 
@@ -184,10 +184,7 @@ impl<'a> StoredValue<'a> {
             NewStr::Int(number) => Self::Int(number),
             NewStr::Copy(text) => match parse_canonical(text) {
                 Some(number) => Self::Int(number),
-                None if text.len() < SHARED_BYTES => {
-                    longest::note_string(text.len());
-                    Self::Inline(text)
-                }
+                None if text.len() < SHARED_BYTES => Self::Inline(text),
                 None => Self::Shared(Bytes::copy_from_slice(text)),
             },
             NewStr::Take(text) => parse_canonical(&text).map_or_else(|| Self::of_text(text), Self::Int),
@@ -200,7 +197,6 @@ impl<'a> StoredValue<'a> {
         if text.len() >= SHARED_BYTES {
             return Self::Shared(text);
         }
-        longest::note_string(text.len());
         Self::InlineOwned(text)
     }
 

@@ -28,7 +28,6 @@ pub(super) mod compressed;
 mod encoding;
 mod layout;
 mod lent;
-pub(super) mod longest;
 mod relocate;
 
 use std::ptr::{self, NonNull};
@@ -368,7 +367,6 @@ impl Entry {
                 std::slice::from_raw_parts_mut(self.block().add(shape.value_at), shape.size - shape.value_at)
             });
         }
-        longest::note_string(min_length);
         if Encoding::of(word) != Encoding::Growing {
             let text = match self.take_value().ok()? {
                 StoredValue::Int(number) => zero_extended(itoa::Buffer::new().format(number).as_bytes(), min_length),

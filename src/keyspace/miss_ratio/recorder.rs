@@ -153,8 +153,9 @@ impl Keyspace {
         }
         let report = Report {
             events: &link.events,
-            hits: totals.hits - link.reported.hits,
-            misses: totals.misses - link.reported.misses,
+            // A read that will run again takes its lookups back.
+            hits: totals.hits.saturating_sub(link.reported.hits),
+            misses: totals.misses.saturating_sub(link.reported.misses),
             added_keys: totals.keys - link.reported.keys,
             overhead: link.overhead,
             now_ms,

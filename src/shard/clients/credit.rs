@@ -1,12 +1,12 @@
 //! Credit: a large request or reply reserves its part of the headroom before it is read or built.
 //!
-//! `intake.rs` asks for the credit of requests, and `large_replies.rs` for that of replies. [`Headroom::grants`] decides.
-//! A client without credit waits in its shard's queue. The reservation ends when the reply is built, which then counts
-//! as memory in transit until it has left.
+//! `intake.rs` asks for the credit of requests, and `replies.rs` for that of replies. [`Headroom`] decides. A client
+//! without credit waits in its shard's queue. The reservation ends when the memory is allocated, which then counts as in
+//! transit until it has left.
 //!
-//! The node has one *pass* for requests and one for replies. Each goes to the client that has waited longest, which then
-//! gets any credit for one request. So clients that each hold a part of a request cannot deadlock, and a node without
-//! headroom builds one large reply at a time.
+//! The node has one *pass* for requests and one for replies. Each goes to the client that has waited longest of those
+//! whose work fits, which then gets its credit from the last part of the headroom. So clients that each hold a part of a
+//! request cannot deadlock, and work that does not fit delays no smaller work.
 //!
 //! Invariants
 //! - A command that waits for credit holds no lock.
@@ -31,18 +31,25 @@ use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::credit::ReplyCredit;
 use crate::session::table::ClientTable;
 use crate::shard::limits::{CLOSABLE_AFTER_MS, INPUT_POLL, MAX_VALUE_WAIT_MS, MIN_CREDIT_BYTES, STALLED_MS};
+use crate::shard::mesh::batches::Batches;
 use crate::shard::orders::Order;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Message, Notice, ShardIo, post_notice};
+
+/// A block with no more credit than this reads about a thousand values at most.
+const MAX_SHORT_BLOCK_CREDIT_BYTES: usize = 16 << 20;
 
 /// The purpose of credit.
 #[derive(Clone, Copy)]
 pub(in crate::shard) enum Need {
-    /// To hold more unexecuted input.
-    Input { held_bytes: usize, allowed_bytes: usize },
-    /// The reply to the client's next command.
+    /// To hold more unexecuted input, including a large value.
+    Input { held_bytes: usize, allowed_bytes: usize, value_bytes: usize },
+    /// To begin the client's next command, which cannot be repeated and has a reply of unknown size.
+    Unrepeatable,
+    /// The reply to its next command.
     Command,
-    /// The reply to its next deferred read.
-    DeferredRead,
+    /// The reply to its next deferred read, or to the command that will begin its transaction anew.
+    InFlight,
     /// The reply to a command that this shard holds back.
     Remote(ExecutorId),
 }
@@ -62,16 +69,41 @@ impl Need {
         self.held_bytes() >= threshold!(MIN_CREDIT_BYTES) / 2
     }
 
-    fn is_in_flight(self) -> bool {
-        matches!(self, Need::DeferredRead | Need::Remote(_))
+    pub(super) fn is_in_flight(self) -> bool {
+        matches!(self, Need::InFlight | Need::Remote(_))
+    }
+
+    /// Returns whether `bytes` are granted without the pass.
+    fn is_free(self, headroom: Headroom, bytes: usize) -> bool {
+        match self {
+            Need::Input { .. } | Need::Unrepeatable => headroom.grants(bytes),
+            Need::Command | Need::InFlight | Need::Remote(_) => bytes <= headroom.room_for_reply(),
+        }
     }
 }
 
+#[derive(Clone, Copy)]
 struct Waiter {
     socket: SocketId,
     need: Need,
     bytes: usize,
     since_ms: u64,
+}
+
+impl Waiter {
+    /// Returns whether the pass would let the work finish without endangering the node.
+    fn fits(&self, headroom: Headroom, now_ms: u64) -> bool {
+        let fits = match self.need {
+            // An unfinished request frees its memory only by finishing.
+            Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
+            // Its reply is probably far below its bound, so it does not wait for slow readers.
+            Need::Unrepeatable if self.bytes <= MAX_SHORT_BLOCK_CREDIT_BYTES => !headroom.is_critical(),
+            Need::Input { .. } | Need::Unrepeatable | Need::Command | Need::InFlight | Need::Remote(_) => {
+                headroom.admits_oldest(self.bytes)
+            }
+        };
+        fits || now_ms.abs_diff(self.since_ms) >= MAX_VALUE_WAIT_MS
+    }
 }
 
 struct PassHolder {
@@ -84,7 +116,14 @@ struct PassHolder {
 
 impl PassHolder {
     /// Returns whether the client still needs the pass, and need not give way.
-    fn keeps_pass(&self, connection: &mut Connection, headroom: Headroom, io: &mut ShardIo, now_ms: u64) -> bool {
+    fn keeps_pass(
+        &self,
+        connection: &mut Connection,
+        headroom: Headroom,
+        io: &mut ShardIo,
+        now_ms: u64,
+        is_paused: bool,
+    ) -> bool {
         let Connection { input, client } = connection;
         let held_ms = now_ms.abs_diff(self.since_ms);
         if held_ms >= CLOSABLE_AFTER_MS && is_stalled(io, client, now_ms) {
@@ -102,12 +141,12 @@ impl PassHolder {
             };
             return is_unfinished && !gives_way;
         }
-        if is_unfinished && !client.paused_by.has(PauseReason::PAUSE) {
-            return held_ms < CLOSABLE_AFTER_MS || headroom.is_exhausted();
+        if is_paused && held_ms >= STALLED_MS {
+            // The command probably waits for the end of the pause.
+            client.credit.grant.iter_mut().for_each(|grant| grant.reservation.release(usize::MAX));
+            return false;
         }
-        // The next reply may be as large as this one, in a buffer of twice that size. Shared values take no room.
-        let reply_bytes = client.output_bytes().min(headroom.used_bytes);
-        reply_bytes >= threshold!(MIN_CREDIT_BYTES) && headroom.shortage(2 * reply_bytes) > 0
+        is_unfinished && (held_ms < CLOSABLE_AFTER_MS || headroom.is_exhausted())
     }
 }
 
@@ -119,15 +158,9 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    /// Returns the shard of the oldest waiter, and when that began to wait.
-    fn oldest_waiter(&self) -> Option<(ExecutorId, u64)> {
+    fn shard_of_oldest_waiter(&self) -> Option<ExecutorId> {
         let claim = self.claim.load(Relaxed);
-        (claim > 0).then_some((usize::from(!claim as u16), !claim >> u16::BITS))
-    }
-
-    /// Returns whether a client waits for memory to be freed, rather than just for its turn.
-    pub(super) fn is_backed_up(&self, now_ms: u64) -> bool {
-        self.oldest_waiter().is_some_and(|(_, since_ms)| now_ms.abs_diff(since_ms) >= STALLED_MS)
+        (claim > 0).then_some(usize::from(!claim as u16))
     }
 }
 
@@ -136,7 +169,7 @@ impl Pass {
 pub(super) struct CreditQueue {
     waiters: VecDeque<Waiter>,
     holder: Option<PassHolder>,
-    /// This shard's claim on the pass, or 0. It is the higher, the longer the first waiter has waited.
+    /// This shard's claim on the pass, or 0. It is the higher, the longer the first waiter that fits has waited.
     claim: u64,
     /// The headroom that stalled clients must give up, because others have waited for [`CLOSABLE_AFTER_MS`].
     overdue_bytes: usize,
@@ -173,39 +206,64 @@ impl CreditQueue {
             return false;
         }
         let overdraft = || self.holds_pass(client.socket).then(|| headroom.reserve_up_to(bytes));
-        let Some(reservation) = headroom.reserve(bytes).or_else(overdraft) else { return false };
+        let free = need.is_free(headroom, bytes).then(|| headroom.reserve(bytes)).flatten();
+        let Some(reservation) = free.or_else(overdraft) else { return false };
         let request = need.request_of(client);
         let grant = client.credit.grant.get_or_insert_default();
         grant.reservation.merge(reservation);
         grant.until_request = grant.until_request.max(request);
-        if let Need::Input { allowed_bytes, .. } = need {
+        if let Need::Input { allowed_bytes, value_bytes, .. } = need {
             grant.input_bytes = allowed_bytes;
+            grant.value_bytes = value_bytes;
+        } else {
+            grant.reply_bytes = bytes;
         }
         true
     }
 
-    #[cold]
-    fn serve(&mut self, env: &Env, pass: &Pass, headroom: Headroom, clients: &mut ClientTable, io: &mut ShardIo) {
-        let now_ms = env.now.steady_ms;
+    /// Ends the pass of a holder that no longer needs it, or must give way.
+    fn review_pass(
+        &mut self,
+        env: &Env,
+        pass: &Pass,
+        headroom: Headroom,
+        clients: &mut ClientTable,
+        io: &mut ShardIo,
+        is_paused: bool,
+    ) {
         let is_done = |holder: &mut PassHolder| {
             !clients
                 .get_mut(holder.socket)
-                .is_some_and(|connection| holder.keeps_pass(connection, headroom, io, now_ms))
+                .is_some_and(|it| holder.keeps_pass(it, headroom, io, env.now.steady_ms, is_paused))
         };
         if self.holder.take_if(is_done).is_some() {
             pass.is_taken.store(false, Release);
-            if let Some((shard, _)) =
-                pass.oldest_waiter().filter(|(shard, _)| *shard != env.id && *shard < env.shards())
+            if let Some(shard) = pass.shard_of_oldest_waiter().filter(|shard| *shard != env.id && *shard < env.shards())
             {
                 io.post(shard, Message::order(Order::Wake));
             }
         }
-        self.take_pass(env, pass, clients);
+    }
+
+    #[cold]
+    fn serve(
+        &mut self,
+        env: &Env,
+        pass: &Pass,
+        headroom: Headroom,
+        clients: &mut ClientTable,
+        batches: &mut Batches,
+        io: &mut ShardIo,
+    ) {
+        let now_ms = env.now.steady_ms;
+        self.take_pass(env, pass, headroom, clients);
         self.note_held_bytes(env, headroom, self.waiters.iter().map(|waiter| waiter.need.held_bytes()).sum());
-        self.resume_waiters(env, headroom, clients, io);
-        self.claim_pass(env, pass);
+        self.resume_waiters(env, headroom, clients, batches, io);
+        self.claim_pass(env, pass, headroom);
         let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
-        self.overdue_bytes = overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half());
+        let oldest_bytes = overdue.clone().next().map_or(0, |waiter| waiter.bytes.min(headroom.bytes));
+        self.overdue_bytes =
+            overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half()).max(oldest_bytes);
     }
 
     /// Decides whether the queue is crowded, given the size of this shard's unfinished requests.
@@ -213,33 +271,39 @@ impl CreditQueue {
         self.is_crowded = headroom.is_tight() && bytes > headroom.half() / 2 / env.shared.active_shards();
     }
 
-    /// Renews this shard's claim, and returns whether its first waiter is the node's oldest.
-    fn claim_pass(&mut self, env: &Env, pass: &Pass) -> bool {
-        let claim = self.waiters.front().map_or(0, |first| !(first.since_ms << u16::BITS | env.id as u64));
+    /// Renews this shard's claim. Returns its first waiter that fits, if no other shard has an older one.
+    fn claim_pass(&mut self, env: &Env, pass: &Pass, headroom: Headroom) -> Option<Waiter> {
+        let first = self.waiters.iter().find(|waiter| waiter.fits(headroom, env.now.steady_ms)).copied();
+        let claim = first.map_or(0, |first| !(first.since_ms << u16::BITS | env.id as u64));
         if claim != self.claim {
             _ = pass.claim.compare_exchange(self.claim, 0, Relaxed, Relaxed);
             self.claim = claim;
         }
-        claim > 0 && pass.claim.fetch_max(claim, Relaxed) <= claim
+        first.filter(|_| pass.claim.fetch_max(claim, Relaxed) <= claim)
     }
 
-    fn take_pass(&mut self, env: &Env, pass: &Pass, clients: &ClientTable) {
-        if self.claim_pass(env, pass)
-            && let Some(first) = self.waiters.front()
+    fn take_pass(&mut self, env: &Env, pass: &Pass, headroom: Headroom, clients: &ClientTable) {
+        if let Some(Waiter { socket, need, .. }) = self.claim_pass(env, pass, headroom)
             && !pass.is_taken.swap(true, Acquire)
         {
             rare_path!("the oldest waiter gets the pass");
-            let request = clients.get(first.socket).map_or(0, |client| first.need.request_of(client));
-            self.holder =
-                Some(PassHolder { socket: first.socket, need: first.need, request, since_ms: env.now.steady_ms });
+            let request = clients.get(socket).map_or(0, |client| need.request_of(client));
+            self.holder = Some(PassHolder { socket, need, request, since_ms: env.now.steady_ms });
         }
     }
 
     /// Resumes the waiters that get credit now, oldest first.
-    fn resume_waiters(&mut self, env: &Env, headroom: Headroom, clients: &mut ClientTable, io: &mut ShardIo) {
+    fn resume_waiters(
+        &mut self,
+        env: &Env,
+        headroom: Headroom,
+        clients: &mut ClientTable,
+        batches: &mut Batches,
+        io: &mut ShardIo,
+    ) {
         let mut waiters = std::mem::take(&mut self.waiters);
         waiters.retain(|&Waiter { socket, need, bytes, .. }| {
-            if !headroom.grants(bytes) && !self.holds_pass(socket) && clients.get(socket).is_some() {
+            if !need.is_free(headroom, bytes) && !self.holds_pass(socket) && clients.get(socket).is_some() {
                 return true;
             }
             let is_granted = clients.with_client(socket, |clients, client| {
@@ -252,10 +316,12 @@ impl CreditQueue {
             if is_granted == Some(false) {
                 return true;
             }
-            // A client that does not read is released when it reads again.
-            if let Need::Remote(shard) = need
-                && !clients.get(socket).is_some_and(|client| client.output.held_back.is_on(shard))
-            {
+            let Need::Remote(shard) = need else { return false };
+            if shard == env.id {
+                batches.release_commands_of((shard, socket));
+                io.tick_again();
+            } else if !clients.get(socket).is_some_and(|client| client.output.held_back.is_on(shard)) {
+                // A client that does not read is released when it reads again.
                 post_notice(io, shard, Notice::ReadsAgain(socket));
             }
             false
@@ -271,30 +337,38 @@ fn resume(env: &Env, clients: &mut ClientTable, client: &mut Client, need: Need)
             client.credit.awaits_input = false;
             clients.schedule(client.socket);
         }
-        Need::Command => {
+        Need::Unrepeatable | Need::Command => {
             client.credit.reply = ReplyCredit::Granted;
             clients.resume(&env.commands, client, PauseReason::MEMORY);
         }
-        Need::DeferredRead => client.credit.reply = ReplyCredit::Granted,
+        Need::InFlight => {
+            client.credit.reply = ReplyCredit::Granted;
+            clients.schedule(client.socket);
+        }
         Need::Remote(_) => {}
     }
 }
 
 /// Returns whether a client's request with this number is still being received, waiting or running.
 fn is_unanswered(input: &Input, client: &Client, request: u64) -> bool {
-    client.has_commands_in_flight() || client.begun_requests() < request && request_bytes(input, client) > 0
+    client.has_commands_in_flight()
+        || client.is_dropped_reader()
+        || client.begun_requests() < request && request_bytes(input, client) > 0
 }
 
-/// Ends a client's reservation once its request has been answered.
+/// Ends a client's reservation once its request has been answered, and the part for a value once that has its buffer.
 #[inline]
 pub(super) fn return_spent_credit(Connection { input, client }: &mut Connection) {
-    if let Some(grant) = &client.credit.grant
-        && !is_unanswered(input, client, grant.until_request)
-    {
+    let Some(until_request) = client.credit.grant.as_ref().map(|grant| grant.until_request) else { return };
+    if !is_unanswered(input, client, until_request) {
         client.credit.grant = None;
-        if client.credit.reply == ReplyCredit::Granted {
+        if client.credit.reply.is_granted() {
             client.credit.reply = ReplyCredit::None;
         }
+    } else if let (Some(grant), Some(value)) = (&mut client.credit.grant, input.parser.large())
+        && value.reserved_bytes() >= grant.value_bytes
+    {
+        grant.reservation.release(std::mem::take(&mut grant.value_bytes));
     }
 }
 
@@ -302,7 +376,7 @@ impl ClientMemory {
     fn queue_for(&mut self, need: Need) -> &mut CreditQueue {
         match need {
             Need::Input { .. } => &mut self.requests,
-            Need::Command | Need::DeferredRead | Need::Remote(_) => &mut self.replies,
+            Need::Unrepeatable | Need::Command | Need::InFlight | Need::Remote(_) => &mut self.replies,
         }
     }
 
@@ -342,12 +416,21 @@ impl ClientMemory {
 
     /// Passes free credit on to the waiting clients. Runs at the end of each tick.
     #[inline]
-    pub(super) fn distribute_credit(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
+    pub(super) fn distribute_credit(
+        &mut self,
+        env: &Env,
+        gates: &Gates,
+        clients: &mut ClientTable,
+        batches: &mut Batches,
+        io: &mut ShardIo,
+    ) {
         if self.has_credit_work() {
             self.refresh_headroom(env.now.steady_ms);
             let totals = &env.shared.clients.totals;
-            self.requests.serve(env, &totals.request_pass, self.headroom, clients, io);
-            self.replies.serve(env, &totals.reply_pass, self.headroom, clients, io);
+            for (queue, pass) in [(&mut self.requests, &totals.request_pass), (&mut self.replies, &totals.reply_pass)] {
+                queue.review_pass(env, pass, self.headroom, clients, io, gates.paused);
+                queue.serve(env, pass, self.headroom, clients, batches, io);
+            }
             // No event reports the memory that other shards free.
             io.wake_within(INPUT_POLL);
         }

@@ -58,6 +58,9 @@ impl Shard {
     /// Resumes processing a client's input after a pause.
     pub(in crate::shard) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| {
+            if connection.client.credit.reply.is_granted() {
+                shard.retry_transaction(io, &mut connection.client);
+            }
             shard.receive(io, connection, &[]);
             if connection.input.ended && !connection.client.paused_by.any() {
                 // What is left will never become a whole command.

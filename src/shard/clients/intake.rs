@@ -65,7 +65,7 @@ impl ClientMemory {
         }
         // The input may double, and is copied when it runs.
         let bytes = (4 * held_bytes).max(threshold!(MIN_CREDIT_BYTES));
-        let need = Need::Input { held_bytes, allowed_bytes: bytes / 2 + value_bytes };
+        let need = Need::Input { held_bytes, allowed_bytes: bytes / 2 + value_bytes, value_bytes };
         let bytes = bytes + value_bytes + logged_bytes(self.logs_writes, value_bytes);
         if self.take_credit(env, client, need, bytes) {
             return true;

@@ -6,23 +6,22 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::credit::{CreditQueue, Pass};
-use super::large_replies::LargeReplies;
 use super::postponing::UnreadSockets;
-use super::tick_limit::TickLimit;
 use crate::base::memory;
 use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::pubsub::Registry;
+use crate::resp::ATTACH_MIN_BYTES;
 use crate::session::client::{Client, Connection, Input};
 use crate::session::table::ClientTable;
 use crate::session::window::Window;
 use crate::shard::Env;
 use crate::shard::limits::{
-    CHARGE_STEP_BYTES, MIN_CREDIT_BYTES, MIN_MAXMEMORY_CLIENTS_BYTES, MIN_OUTPUT_PAUSE_BYTES, OUTPUT_PAUSE_BYTES,
-    OUTPUT_PER_TURN_BYTES, PAUSE_DIVISOR, UNREAD_OUTPUT_DIVISOR,
+    CHARGE_STEP_BYTES, MIN_CREDIT_BYTES, MIN_MAXMEMORY_CLIENTS_BYTES, MIN_OUTPUT_PAUSE_BYTES,
+    MIN_OUTPUT_PER_TICK_BYTES, OUTPUT_PAUSE_BYTES, OUTPUT_PER_TICK_DIVISOR, OUTPUT_PER_TURN_BYTES, PAUSE_DIVISOR,
+    TICK_BYTES_PER_READ_KEY, UNREAD_OUTPUT_DIVISOR,
 };
-use crate::shard::pipeline::admission::Gates;
 
 /// The state that all shards share, in its own cache lines.
 #[repr(align(128))]
@@ -57,6 +56,14 @@ impl ClientLimits {
         }
     }
 
+    /// Returns the most that one tick may add to the memory in transit, so that resident memory stays near `maxmemory`.
+    fn max_tick_bytes(self) -> usize {
+        match self.maxmemory {
+            0 => usize::MAX,
+            bytes => (bytes / OUTPUT_PER_TICK_DIVISOR).max(MIN_OUTPUT_PER_TICK_BYTES),
+        }
+    }
+
     /// Returns the unread output at which a client is postponed: a share of what the others have left.
     fn pause_bytes(self, headroom: Headroom) -> usize {
         let share_of = |all: usize| all.min(headroom.half()).saturating_sub(headroom.used_bytes) / PAUSE_DIVISOR;
@@ -86,8 +93,12 @@ pub(in crate::shard) struct ClientMemory {
     pub(super) logs_writes: bool,
     pub(super) requests: CreditQueue,
     pub(super) replies: CreditQueue,
-    pub(in crate::shard) large_replies: LargeReplies,
-    pub(in crate::shard) tick: TickLimit,
+    /// This shard's share of the room for replies, by the latest reading and the number of active shards.
+    share_bytes: usize,
+    active_shards: usize,
+    /// This thread's memory in transit when the tick began, and the most that the tick may add.
+    tick_began_bytes: i64,
+    max_tick_bytes: usize,
 }
 
 impl ClientMemory {
@@ -117,7 +128,6 @@ impl ClientMemory {
 
     fn set_limits(&mut self, limits: ClientLimits) {
         self.limits = limits;
-        self.tick.configure(limits.maxmemory);
         self.read_headroom();
     }
 
@@ -125,11 +135,13 @@ impl ClientMemory {
     pub(super) fn read_headroom(&mut self) {
         (self.headroom, self.own_transit_bytes) = (Headroom::now(), memory::thread_transit_bytes());
         self.pause_bytes = self.limits.pause_bytes(self.headroom);
+        self.share_bytes = self.headroom.room_for_reply() / self.active_shards.max(1);
+        self.max_tick_bytes = self.share_bytes.clamp(MIN_CREDIT_BYTES, self.limits.max_tick_bytes());
     }
 
     /// Reads the headroom again if this shard has changed its use noticeably.
     #[inline]
-    pub(super) fn follow_headroom(&mut self) {
+    pub(in crate::shard) fn follow_headroom(&mut self) {
         if memory::thread_transit_bytes().abs_diff(self.own_transit_bytes) >= MIN_CREDIT_BYTES as u64 {
             self.read_headroom();
         }
@@ -145,14 +157,36 @@ impl ClientMemory {
     }
 
     /// The periodic work: reads the headroom, and lets clients work without credit once a shortage is over.
-    pub(in crate::shard) fn maintain(&mut self, env: &Env, gates: &mut Gates, logs_writes: bool) {
+    pub(in crate::shard) fn maintain(&mut self, env: &Env, logs_writes: bool) {
         self.logs_writes = logs_writes;
+        self.active_shards = env.shared.active_shards();
         self.read_headroom();
         self.limits_intake &= self.is_tight();
-        if !self.headroom.is_exhausted() && !env.shared.clients.totals.reply_pass.is_backed_up(env.now.steady_ms) {
-            self.large_replies.decay();
-            gates.large_replies = self.large_replies.any();
-        }
+    }
+
+    #[inline]
+    pub(in crate::shard) fn begin_tick(&mut self) {
+        self.tick_began_bytes = memory::thread_transit_bytes();
+    }
+
+    /// Returns whether further turns must wait until this tick's output has been sent. Only that shows which clients read.
+    #[inline]
+    pub(in crate::shard) fn is_tick_full(&self) -> bool {
+        usize::try_from(memory::thread_transit_bytes() - self.tick_began_bytes)
+            .is_ok_and(|bytes| bytes > self.max_tick_bytes)
+    }
+
+    /// Returns the most keys that this shard's bundles in flight may read. Their owners cannot wait, and copy up to
+    /// [`ATTACH_MIN_BYTES`] for each.
+    #[inline]
+    pub(in crate::shard) fn max_read_keys(&self) -> usize {
+        self.share_bytes / ATTACH_MIN_BYTES
+    }
+
+    /// Returns the number of those keys beyond which further turns wait for the bundles to return.
+    #[inline]
+    pub(in crate::shard) fn enough_read_keys(&self) -> usize {
+        (self.max_read_keys() / 2).min(self.max_tick_bytes / TICK_BYTES_PER_READ_KEY)
     }
 
     /// Returns whether more than half of the headroom is in use.

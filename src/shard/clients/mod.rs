@@ -5,9 +5,9 @@
 //! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
 //!   `reserve.rs` admits a group's members beyond `maxclients`.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
-//! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, `tick_limit.rs`
-//!   spreads a burst of replies over ticks, and `evicting.rs` closes the largest clients.
-//! - `credit.rs` makes it wait for headroom: for a request in `intake.rs`, and for a reply in `large_replies.rs`.
+//! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, and
+//!   `evicting.rs` closes the largest clients.
+//! - `credit.rs` makes it wait for headroom: for a request in `intake.rs`, and for a reply in `replies.rs`.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses. `short_load.rs` holds them
 //!   while a starting node loads small files.
 //! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica. `lingering.rs` closes
@@ -22,16 +22,15 @@ mod handover;
 pub(super) mod in_process;
 mod input;
 mod intake;
-mod large_replies;
 mod lingering;
 pub(crate) mod listeners;
 pub(super) mod memory;
 pub(super) mod output;
 pub(super) mod pauses;
 mod postponing;
+pub(super) mod replies;
 pub(super) mod reserve;
 pub(super) mod short_load;
-mod tick_limit;
 pub(super) mod tls;
 
 /// What happens to a client after its input or output has been handled.

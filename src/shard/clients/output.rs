@@ -207,7 +207,7 @@ impl Shard {
             self.trim_spare_buffers();
             self.client_memory.check_intake(&self.env, &mut self.clients, io);
         }
-        self.client_memory.distribute_credit(&self.env, &mut self.clients, io);
+        self.client_memory.distribute_credit(&self.env, &self.gates, &mut self.clients, &mut self.batches, io);
         self.client_memory.enforce_limits(&self.env);
         self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
     }

@@ -239,7 +239,7 @@ impl Shard {
         }
         margin::set_connections(self.env.shared.client_count());
         io.limit_receive_buffers(Margin::now().receive_bytes_per_shard(self.env.shared.active_shards()));
-        self.client_memory.maintain(&self.env, &mut self.gates, self.data.log().is_on());
+        self.client_memory.maintain(&self.env, self.data.log().is_on());
         self.sweep_clients(io);
         self.evictor().maintain();
         self.end_disconnected_blocked_clients(io);

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use super::Data;
 use super::tier::fetch;
-use crate::base::{memory, transit};
+use crate::base::memory;
+use crate::base::transit::{self, Headroom};
 use crate::keyspace::KeyHash;
 use crate::runtime::Core;
 use crate::shard::{Env, Shard};
@@ -66,6 +67,8 @@ impl Data {
     fn has_room_for_fetch(&mut self, env: &Env, bytes: usize) -> bool {
         let (data_bytes, limit_bytes) = self.bytes_and_limit(env);
         let excess_bytes = (data_bytes + bytes).saturating_sub(limit_bytes);
-        excess_bytes <= self.allowed_excess(env, limit_bytes) && transit::may_allocate(excess_bytes + 2 * bytes)
+        excess_bytes <= self.allowed_excess(env, limit_bytes)
+            && Headroom::now().grants(excess_bytes + bytes)
+            && transit::may_allocate(excess_bytes + 2 * bytes)
     }
 }

@@ -148,10 +148,6 @@ impl StalledClients {
         self.clients.entry(client).or_default();
     }
 
-    pub(crate) fn contains(&self, client: (ExecutorId, SocketId)) -> bool {
-        self.clients.contains_key(&client)
-    }
-
     /// Holds back a command, and its client's later ones, until the client has credit for the reply.
     pub(crate) fn hold_for_credit(
         &mut self,

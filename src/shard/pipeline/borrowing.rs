@@ -132,15 +132,11 @@ impl Shard {
     /// already scheduled the rest of its input.
     pub(in crate::shard) fn execute_in_run(&mut self, io: &mut ShardIo, connection: &mut Connection, number: usize) {
         let Connection { input, client } = connection;
-        if !begins_with_command(input)
-            || !self.gates.may_join_run(&self.env, client)
-            || self.client_memory.tick.is_reached()
-        {
+        if !begins_with_command(input) || !self.gates.may_join_run(&self.env, client) || self.are_turns_held() {
             return;
         }
         self.metrics.begin_command();
         let began = self.metrics.command_began();
-        let bytes_before = client.buffered_output_bytes();
         let is_heavy = client.is_heavy();
         let enough_bytes = self.client_memory.turn_bytes();
         let mut upcoming = Upcoming::new(&mut input.parser, &input.bytes, request_limits(&self.env.config, client));
@@ -160,8 +156,7 @@ impl Shard {
         self.transactions.runs.current = None;
         input.parser.reset();
         input.bytes.remove(0..consumed);
-        let nanoseconds =
-            self.fairness.charge_turn(&mut self.client_memory, &self.metrics, client, began, bytes_before, is_heavy);
+        let nanoseconds = self.fairness.charge_turn(&self.metrics, began, is_heavy);
         client.traffic.usage.add(nanoseconds);
     }
 

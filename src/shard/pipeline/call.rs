@@ -4,9 +4,9 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::stream::is_short_read;
 use crate::commands::{Command, Ctx, Flags, Group, Handler, Outcome, keys};
 use crate::keyspace::KeyHash;
-use crate::resp::{Args, Proto};
+use crate::resp::{Args, Overflow, Proto};
 use crate::session::Routing;
-use crate::session::batch::{Origin, Request};
+use crate::session::batch::{Origin, Request, Response};
 use crate::session::client::Client;
 use crate::shard::limits::SEQUENCED_STREAM_ENTRIES;
 
@@ -30,6 +30,8 @@ pub(in crate::shard) struct Call {
     pub visiting: bool,
     /// Whether the command may block on a key.
     pub blocks: bool,
+    /// Whether the caller runs the command again if its reply is dropped for lack of memory (`clients/replies.rs`).
+    pub may_wait: bool,
 }
 
 impl Call {
@@ -48,6 +50,7 @@ impl Call {
             hash: None,
             visiting: false,
             blocks: false,
+            may_wait: false,
         }
     }
 
@@ -65,6 +68,12 @@ impl Call {
         Call { touches: origin.touches || commands.always_touches(id), ..Call::of_origin(origin, id, handler) }
     }
 
+    /// Returns whether the command must run again. `response.reply_bytes` is then the size of its reply.
+    #[inline(always)]
+    pub(crate) fn is_dropped(&self, response: &Response) -> bool {
+        response.overflow == Overflow::Headroom && self.may_wait
+    }
+
     #[inline(always)]
     fn of_origin(origin: &Origin, id: CommandId, handler: DataHandler) -> Call {
         let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = *origin;
@@ -80,6 +89,7 @@ impl Call {
             hash: None,
             visiting: false,
             blocks: false,
+            may_wait: false,
         }
     }
 }

@@ -32,7 +32,7 @@ use super::scripts::Scripts;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Cost, Handler, Server};
+use crate::commands::{Command, Cost, Flags, Handler, Server};
 use crate::config::Config;
 use crate::resp::{Args, MAX_REPLY_BYTES, Out, Overflow};
 use crate::session::client::{Client, PauseReason};
@@ -94,6 +94,7 @@ pub(in crate::shard) struct Dispatch {
     splits: Vec<Option<Split>>,
     costs: Vec<Cost>,
     deferrable: Vec<bool>,
+    repeatable: Vec<bool>,
     pub multi_id: CommandId,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
@@ -113,6 +114,7 @@ impl Dispatch {
             splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
             costs: (0..commands.count()).map(|id| commands.get(CommandId(id as u16)).cost()).collect(),
             deferrable: (0..commands.count()).map(|id| commands.get(CommandId(id as u16)).is_deferrable).collect(),
+            repeatable: (0..commands.count()).map(|id| is_repeatable(commands.get(CommandId(id as u16)))).collect(),
             multi_id: commands.find(b"multi").unwrap_or(CommandId(0)),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
@@ -152,6 +154,16 @@ impl Dispatch {
     pub(super) fn is_deferrable(&self, id: CommandId) -> bool {
         self.deferrable[id.index()]
     }
+
+    #[inline]
+    pub(in crate::shard) fn is_repeatable(&self, id: CommandId) -> bool {
+        self.repeatable[id.index()]
+    }
+}
+
+/// Returns whether a command has changed nothing if its reply is long. With STORE, these writes reply with a number.
+fn is_repeatable(command: &Command) -> bool {
+    command.flags.has(Flags::READONLY) || matches!(command.name, "sort" | "georadius" | "georadiusbymember")
 }
 
 fn max_reply_bytes(config: &Config) -> usize {

@@ -13,7 +13,6 @@ use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed};
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES, STALLED_INPUT_BYTES};
 use crate::shard::scripts::is_script;
 use crate::shard::{Shard, ShardIo};
@@ -46,19 +45,9 @@ impl Turn {
 }
 
 impl Fairness {
-    /// Charges the tick for a client's commands, given the clock and its buffered output before them. Returns their time.
+    /// Charges the time slice for a heavy client's commands since `began`. Returns their time.
     #[inline]
-    pub(super) fn charge_turn(
-        &mut self,
-        client_memory: &mut ClientMemory,
-        metrics: &Metrics,
-        client: &Client,
-        began: u64,
-        bytes_before: usize,
-        is_heavy: bool,
-    ) -> u64 {
-        let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
-        client_memory.tick.note_output(output_bytes);
+    pub(super) fn charge_turn(&mut self, metrics: &Metrics, began: u64, is_heavy: bool) -> u64 {
         let nanoseconds = metrics.nanoseconds_since(began);
         if is_heavy {
             self.charge(nanoseconds);
@@ -117,7 +106,7 @@ impl Shard {
                 return;
             }
         }
-        if self.client_memory.tick.is_reached() && !connection.client.session.modes.from_primary {
+        if self.are_turns_held() && !connection.client.session.modes.from_primary {
             self.clients.yield_turn(&mut connection.client);
         }
         if connection.client.paused_by.any() {
@@ -142,6 +131,12 @@ impl Shard {
         }
     }
 
+    /// Returns whether clients wait for this tick's output to be sent, or for the replies of the bundles in flight.
+    #[inline]
+    pub(super) fn are_turns_held(&self) -> bool {
+        self.client_memory.is_tick_full() || self.sequenced.has_enough_reads(&self.env, &self.client_memory)
+    }
+
     /// Executes the connection's buffered commands until the input runs out or the client must yield to other clients.
     fn run_buffered(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Stop {
         let mut bytes = std::mem::take(&mut connection.input.bytes);
@@ -162,18 +157,10 @@ impl Shard {
             client.output.pipeline_began_ms = Some(self.env.now.steady_ms);
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
-        let bytes_before = client.buffered_output_bytes();
-        let turn = Turn { enough_bytes: bytes_before + self.client_memory.turn_bytes(), slice_end };
+        let turn = Turn { enough_bytes: client.buffered_output_bytes() + self.client_memory.turn_bytes(), slice_end };
         let commands_before = client.traffic.commands;
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
-        let nanoseconds = self.fairness.charge_turn(
-            &mut self.client_memory,
-            &self.metrics,
-            &connection.client,
-            began,
-            bytes_before,
-            is_heavy,
-        );
+        let nanoseconds = self.fairness.charge_turn(&self.metrics, began, is_heavy);
         let traffic = &mut connection.client.traffic;
         traffic.usage.add_turn(nanoseconds, stopped.0, traffic.commands - commands_before);
         stopped
@@ -268,6 +255,8 @@ impl Shard {
             if let length @ 1.. = self.execute_series(io, client, (&ahead, bytes), count, turn) {
                 count += length;
                 continue;
+            } else if client.paused_by.any() {
+                break;
             }
             let (args, known) = ahead.get(count, bytes);
             let may_begin_run = known.slot.is_none()

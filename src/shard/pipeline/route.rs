@@ -7,10 +7,13 @@ use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
-use crate::commands::{Command, Error, Flags, Handler, keys};
+use crate::commands::{Command, Error, Flags, Handler, Server, keys};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::client::Client;
+use crate::session::credit::Dropped;
+use crate::shard::clients::credit::Need;
+use crate::shard::clients::replies::{KEYS_CREDIT_BYTES, credit_for_block};
 use crate::shard::limits::OUTBOX_BATCHES;
 use crate::shard::mesh::batches::BatchFill;
 use crate::shard::push::tracking::announce_reads;
@@ -55,14 +58,23 @@ impl Shard {
         match command.handler {
             Handler::Data(handler) => {
                 let touches = client.touches(&self.env.commands, id);
-                let call = Call { hash: known.hash, ..Call::of(client, id, handler, touches) };
-                let may_wait = self.gates.locks | self.gates.moving | client.output.replies.awaits_key_command();
-                if known.is_here && !may_wait && self.transactions.runs.current.is_none() {
+                let call = Call {
+                    hash: known.hash,
+                    may_wait: self.dispatch.is_repeatable(id),
+                    ..Call::of(client, id, handler, touches)
+                };
+                let may_be_held = self.gates.locks | self.gates.moving | client.output.replies.awaits_key_command();
+                if known.is_here && !may_be_held && self.transactions.runs.current.is_none() {
                     debug_assert_eq!(known.slot.map(|slot| self.env.slots.shard_of(slot)), Some(self.env.id));
-                    self.execute_here(io, client, &call, args);
-                    return Step::Done;
+                    let outcome = self.execute_here(io, client, &call, args);
+                    return self.step_after(client, outcome);
                 }
                 self.execute_data(io, client, &call, args, known)
+            }
+            Handler::Server(Server::Keys)
+                if self.client_memory.delays_unrepeatable(&self.env, client, KEYS_CREDIT_BYTES) =>
+            {
+                Step::Wait
             }
             Handler::Server(server) => {
                 self.execute_server(io, client, id, server, args);
@@ -71,6 +83,14 @@ impl Shard {
             // Unreachable in practice: a container command, such as CONFIG, fails the arity check without a subcommand.
             Handler::Container => self.reject(io, client, id, &Error::Syntax),
         }
+    }
+
+    /// Makes a command that has been dropped in its client's turn wait for credit.
+    #[inline(always)]
+    fn step_after(&mut self, client: &mut Client, outcome: Result<(), Dropped>) -> Step {
+        let Err(Dropped { bytes }) = outcome else { return Step::Done };
+        self.client_memory.pause_for_credit(&self.env, client, Need::Command, bytes);
+        Step::Wait
     }
 
     /// Queues a command until EXEC if the client is in MULTI, or sequences the block. Returns `None` if the command
@@ -94,7 +114,14 @@ impl Shard {
             return Some(Step::Queued);
         }
         if id == self.dispatch.exec_id {
-            if self.sequence_block(io, client) {
+            let credit = client
+                .block
+                .queued
+                .as_ref()
+                .map_or(0, |multi| credit_for_block(&self.env, &self.dispatch, &multi.batch));
+            if self.client_memory.delays_unrepeatable(&self.env, client, credit) {
+                return Some(Step::Wait);
+            } else if self.sequence_block(io, client) {
                 return Some(Step::Done);
             } else if !client.output.replies.is_empty() {
                 return Some(Step::after_earlier_commands(client));
@@ -123,12 +150,13 @@ impl Shard {
         }
         let is_locked =
             || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
+        let mut outcome = Ok(());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
             _ if self.transactions.runs.current.is_some() => {
-                self.execute_here(io, client, &Call { visiting: true, ..*call }, args)
+                outcome = self.execute_here(io, client, &Call { visiting: true, ..*call }, args)
             }
             KeyLocation::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
-            KeyLocation::Here => self.execute_here(io, client, call, args),
+            KeyLocation::Here => outcome = self.execute_here(io, client, call, args),
             KeyLocation::There(shard) => {
                 let begins_sequence = !is_last && keeps_order(&self.env, call) && client.output.replies.is_empty();
                 if begins_sequence && self.sequence_command(io, client, call, args) {
@@ -149,10 +177,10 @@ impl Shard {
             KeyLocation::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
             KeyLocation::Blocks => {
                 let call = Call { blocks: true, ..*call };
-                self.execute_blocking(io, client, &call, args);
+                outcome = self.execute_blocking(io, client, &call, args);
             }
         }
-        Step::Done
+        self.step_after(client, outcome)
     }
 }
 

@@ -3,11 +3,14 @@
 use super::call::Call;
 use crate::base::provisional;
 use crate::commands::Error;
+use crate::keyspace::Stats;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Overflow, Writer};
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::session::credit::Dropped;
 use crate::session::hold::Hold;
+use crate::shard::clients::credit::Need;
 use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
@@ -24,9 +27,10 @@ impl Shard {
         client: &mut Client,
         call: &Call,
         args: &Args<'_>,
-    ) {
-        let response = self.run_here(io, client, call, args);
+    ) -> Result<(), Dropped> {
+        let response = self.run_here(io, client, call, args)?;
         self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response);
+        Ok(())
     }
 
     /// Runs a command on the client's shard, then the key-change hooks (WATCH, tracking, notifications).
@@ -37,13 +41,16 @@ impl Shard {
         client: &mut Client,
         call: &Call,
         args: &Args<'_>,
-    ) -> Response {
-        let response = if client.output.replies.is_empty() {
+    ) -> Result<Response, Dropped> {
+        let mut response = if client.output.replies.is_empty() {
             self.clients.ensure_output_buffer(client);
             self.run_handler(call, args, &mut client.output.ready)
         } else {
             client.output.replies.stash(|out| self.run_handler(call, args, out))
         };
+        if call.is_dropped(&response) {
+            response = self.repeat_here(client, call, args, response)?;
+        }
         client.note_overflow(response.overflow);
         client.output.hold |= response.hold;
         self.replication.applier.note_result(client, call.id, response.result);
@@ -66,7 +73,54 @@ impl Shard {
             let reader = Reader::new(self.env.id, client.socket, sequence);
             self.read_tracker().remember_reads(io, call, args, reader);
         }
-        response
+        Ok(response)
+    }
+
+    /// Runs a dropped command again if its client has credit.
+    #[cold]
+    fn repeat_here(
+        &mut self,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+        dropped: Response,
+    ) -> Result<Response, Dropped> {
+        let bytes = dropped.reply_bytes as usize;
+        let replies = &mut client.output.replies;
+        if !replies.is_empty() {
+            replies.truncate_stashed_replies(replies.len() - 1);
+            return Err(Dropped { bytes });
+        }
+        let need =
+            if client.has_commands_in_flight() || client.paused_by.any() { Need::InFlight } else { Need::Command };
+        if !self.client_memory.has_reply_credit(&self.env, client, need, bytes) {
+            return Err(Dropped { bytes });
+        }
+        Ok(self.repeat_handler(call, args, dropped, &mut client.output.ready))
+    }
+
+    /// Runs a dropped command again, in a buffer of the measured size. The overflow stands if the node lacks that memory.
+    #[cold]
+    pub(in crate::shard) fn repeat_handler(
+        &mut self,
+        call: &Call,
+        args: &Args<'_>,
+        dropped: Response,
+        out: &mut Out,
+    ) -> Response {
+        if !out.reserve_for_reply(self.dispatch.max_reply_bytes.min(dropped.reply_bytes as usize)) {
+            return dropped;
+        }
+        self.run_handler(&Call { may_wait: false, ..*call }, args, out)
+    }
+
+    /// Returns the hits and misses so far, including those on borrowed keys.
+    #[inline(always)]
+    fn lookups(&mut self, call: &Call) -> Stats {
+        if call.visiting {
+            self.data.absorb_borrowed_stats();
+        }
+        self.data.keyspace().stats()
     }
 
     /// Runs a data command over this shard's keys.
@@ -86,12 +140,14 @@ impl Shard {
         if may_be_slow {
             self.env.set_busy_since(self.metrics.command_began());
         }
+        let lookups_before = self.lookups(call);
         let outcome = out.write_reply(
             proto,
             max_bytes,
             #[inline(always)]
             |out| {
                 refused?;
+                let out = out.droppable_after(call.may_wait.then_some(start));
                 let outcome;
                 (outcome, changed) = self.data.run(call, &self.dispatch, args, out, self.env.now);
                 outcome
@@ -117,8 +173,13 @@ impl Shard {
             }
         };
         out.debug_assert_values(start, i128::from(!call.blocks && !overflow.is_some())..=1);
-        let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
-        self.client_memory.note_reply(&mut self.gates, id, out.buf.len() - start.bytes);
+        let mut reply_bytes = out.len() - bytes_before;
+        if overflow == Overflow::Headroom && call.may_wait {
+            reply_bytes = out.dropped_bytes();
+            self.lookups(call);
+            self.data.keyspace_mut().forget_lookups_since(lookups_before);
+        }
+        let reply_bytes = u32::try_from(reply_bytes).unwrap_or(u32::MAX);
         if needs_admission {
             out.count();
             provisional::settle();

@@ -12,6 +12,8 @@ use crate::commands::lookup::CommandId;
 use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::session::client::Client;
+use crate::session::credit::Dropped;
+use crate::shard::clients::credit::Need;
 use crate::shard::{Shard, ShardIo};
 
 /// A data command that has one key and the right number of arguments, and is no barrier.
@@ -28,7 +30,7 @@ pub(in crate::shard) struct OneKey<'a> {
 
 impl Shard {
     /// Runs or sequences the series that begins at index `first` of the commands parsed from `bytes`. Returns its
-    /// length, which is 0 if that command must be admitted alone.
+    /// length, which is 0 if that command must wait or be admitted alone.
     #[inline]
     pub(super) fn execute_series(
         &mut self,
@@ -72,8 +74,18 @@ impl Shard {
             client.traffic.last_command = Some(id);
             client.wrote |= flags.has(Flags::WRITE);
             let touches = client.touches(&self.env.commands, id);
-            let call = Call { hash: Some(hash), ..Call::of(client, id, handler, touches) };
-            let response = self.run_here(io, client, &call, &args);
+            let call = Call {
+                hash: Some(hash),
+                may_wait: flags.has(Flags::READONLY),
+                ..Call::of(client, id, handler, touches)
+            };
+            let response = match self.run_here(io, client, &call, &args) {
+                Ok(response) => response,
+                Err(Dropped { bytes }) => {
+                    self.client_memory.pause_for_credit(&self.env, client, Need::Command, bytes);
+                    break;
+                }
+            };
             self.metrics.record_run(&self.env, &mut self.clients, client, id, &args, &response);
             count += 1;
             // A command can change the shard's state, for example by filling the memory or by waking a blocked move.

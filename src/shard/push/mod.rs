@@ -12,7 +12,6 @@ pub(crate) mod tracking;
 use self::monitor::Monitors;
 use self::pubsub::{PubSub, Publisher};
 use self::tracking::{Invalidator, Tracking};
-use super::clients::memory::ClientMemory;
 use super::clients::pauses::Pauses;
 use super::cluster::ClusterPart;
 use super::data::Data;
@@ -69,7 +68,6 @@ pub(super) struct ReadTracker<'a> {
     pub data: &'a mut Data,
     pub transactions: &'a Transactions,
     pub clients: &'a mut ClientTable,
-    pub client_memory: &'a ClientMemory,
     pub pauses: &'a Pauses,
     pub tracking: &'a mut Tracking,
     pub monitors: &'a Monitors,
@@ -195,7 +193,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &self.transactions,
             clients: &mut self.clients,
-            client_memory: &self.client_memory,
             pauses: &self.pauses,
             tracking: &mut self.tracking,
             monitors: &self.monitors,

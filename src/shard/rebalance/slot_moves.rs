@@ -8,7 +8,6 @@ use crate::base::swarm::rare_path;
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::eviction::Evictor;
 use crate::shard::data::{Data, MovedData};
@@ -17,6 +16,7 @@ use crate::shard::pipeline::admission::{Gates, gate_keeper};
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::monitor::Monitors;
 use crate::shard::push::tracking::Tracking;
+use crate::shard::scripts::is_script;
 use crate::shard::transactions::{Rounds, Transactions};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
@@ -132,7 +132,6 @@ pub(in crate::shard) struct SlotMover<'a> {
     gates: &'a mut Gates,
     data: &'a mut Data,
     transactions: &'a mut Transactions,
-    client_memory: &'a ClientMemory,
     pauses: &'a Pauses,
     tracking: &'a mut Tracking,
     monitors: &'a Monitors,
@@ -264,7 +263,6 @@ impl Shard {
             gates: &mut self.gates,
             data: &mut self.data,
             transactions: &mut self.transactions,
-            client_memory: &self.client_memory,
             pauses: &self.pauses,
             tracking: &mut self.tracking,
             monitors: &self.monitors,
@@ -304,6 +302,8 @@ pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: 
 fn keys_stay_on_their_shard(env: &Env, batch: &Batch, next: &SlotMap) -> bool {
     let mut stays = true;
     for request in &batch.requests {
+        // A script may use any key.
+        stays &= !is_script(env.commands.get(request.command));
         for_each_claim(env.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
             stays &= env.slots.shard_of_key(key) == next.shard_of_key(key);
         });

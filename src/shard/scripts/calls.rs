@@ -64,15 +64,9 @@ impl Shard {
     }
 
     fn run_events(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: &mut Attempt) -> Result<(), Need> {
-        let Attempt { run, footprint, is_calling, denials } = attempt;
-        // Scripts that have queued for a lock have no credit. Each yields once, so that the replies leave in between.
-        let yields = self.gates.large_replies
-            && footprint.transaction.is_some()
-            && !footprint.was_suspended
-            && self.client_memory.is_tight();
-        let slice = if yields { 1 } else { SCRIPT_SLICE.as_nanos() as u64 };
+        let Attempt { run, footprint, is_calling, denials, .. } = attempt;
         let mut nanoseconds = 0;
-        while nanoseconds < slice {
+        while nanoseconds < SCRIPT_SLICE.as_nanos() as u64 {
             crash::note_command(invocation.id);
             nanoseconds += match if *is_calling { Event::Call } else { run.resume() } {
                 Event::Done => return Ok(()),
@@ -327,7 +321,20 @@ fn data_call(
     let database = footprint.database;
     let proto = call.proto;
     let visiting = footprint.locks().1.next().is_some() || !footprint.loans.is_empty();
-    Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
+    Call {
+        id,
+        handler,
+        database,
+        proto,
+        touches,
+        tracks,
+        applied,
+        routing,
+        hash: None,
+        visiting,
+        blocks: false,
+        may_wait: false,
+    }
 }
 
 /// Replies to a call with an error. Returns the nanoseconds since the previous call.

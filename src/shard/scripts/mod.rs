@@ -59,15 +59,19 @@ use super::transactions::Transactions;
 use super::transactions::loans::TableId;
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
+use crate::base::memory;
+use crate::base::swarm::threshold;
+use crate::base::transit::Headroom;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler, Server};
 use crate::config::Config;
 use crate::observe::stats::{CallResult, Counters};
-use crate::resp::{Args, Out, Writer};
+use crate::resp::{Args, Mark, Out, SMALL_REPLY_BYTES, Writer};
 use crate::runtime::ExecutorId;
 use crate::script::{Engine, Libraries, Registry, Run};
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, PauseReason};
+use crate::session::credit::Dropped;
 use crate::session::hold::Hold;
 use expected::{Expectations, KeySet};
 use footprint::Footprint;
@@ -146,8 +150,8 @@ impl Scripts {
     }
 }
 
-/// A script in a batch from another shard.
-pub(super) struct RemoteScript<'a> {
+/// A script or command in a batch from another shard.
+pub(super) struct RemoteCommand<'a> {
     pub from: ExecutorId,
     /// The name of the client's user, if that user is restricted.
     pub user: Option<&'a str>,
@@ -163,6 +167,21 @@ struct Attempt {
     is_calling: bool,
     /// The denials to report in ACL LOG.
     denials: Vec<Denial>,
+    /// The memory by which its time slices have grown the shard.
+    allocated_bytes: usize,
+}
+
+impl Attempt {
+    /// Returns the memory for which the script must wait, instead of keeping `bytes` beyond this time slice.
+    #[inline]
+    fn lacks_room(&self, invocation: &Invocation, bytes: usize) -> Option<Dropped> {
+        let Origin { has_credit, from_primary, .. } = invocation.origin;
+        let waits = bytes > threshold!(SMALL_REPLY_BYTES)
+            && !(has_credit || from_primary)
+            && self.footprint.can_roll_back()
+            && bytes > Headroom::now().room_for_reply();
+        waits.then_some(Dropped { bytes })
+    }
 }
 
 /// What a script needs before it can continue.
@@ -195,6 +214,8 @@ enum Progress {
     Waits(Scope),
     /// The script has met a lock and was rolled back. It had used these undeclared keys.
     Conflicted(KeySet),
+    /// The script was rolled back, because its reply or its working memory has found no room.
+    Dropped(Dropped),
     Suspended(Attempt, Need),
     /// The script has ended, but its reply waits until all shards have received the messages that it published.
     /// Otherwise the client's next message, which may be published from another shard, could overtake them.
@@ -232,8 +253,11 @@ impl Ending {
                 if let Some(error) = error.filter(|_| !is_counted) {
                     metrics.stats.record_error(error.trim_ascii_end());
                 }
+                let result = if error.is_some() { CallResult::Failed } else { CallResult::Ok };
+                reply.share_long_reply(Mark::default());
                 out.append(reply);
-                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, hold)
+                reply.clear();
+                (result, hold)
             }
             Ending::NotRun(error, result) => {
                 metrics.stats.record_error(error.message());
@@ -306,7 +330,6 @@ impl Shard {
         self.clients.ensure_output_buffer(client);
         let mut response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
-        self.client_memory.note_reply(&mut self.gates, id, response.reply_bytes as usize);
         hold_function_reply(&self.env, &self.gates, &mut self.data, &self.transactions, id, &mut response);
         client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
@@ -319,10 +342,10 @@ impl Shard {
     pub(super) fn run_remote_script(
         &mut self,
         io: &mut ShardIo,
-        script: &RemoteScript<'_>,
+        script: &RemoteCommand<'_>,
         out: &mut Out,
     ) -> Option<Response> {
-        let RemoteScript { from, user, request, args } = *script;
+        let RemoteCommand { from, user, request, args } = *script;
         let started = self.metrics.command_began();
         let user = user.map(|name| self.access.user_of_script(name));
         let caller = Caller { client_shard: from, origin: request.origin, user, in_block: false };
@@ -396,7 +419,11 @@ impl Shard {
         let rules = Rules::new(&self.env, &self.gates, invocation);
         let allowed = rules.check_start(&self.cluster, &mut self.data, args, is_out_of_memory);
         match allowed.and_then(|()| self.scripts.start(invocation, args, self.dispatch.max_reply_bytes)) {
-            Ok(run) => self.advance(io, invocation, Attempt { run, footprint, is_calling: false, denials: Vec::new() }),
+            Ok(run) => self.advance(
+                io,
+                invocation,
+                Attempt { run, footprint, is_calling: false, denials: Vec::new(), allocated_bytes: 0 },
+            ),
             Err((error, result)) => {
                 self.commit(io, invocation, footprint);
                 Progress::Ended(Ending::NotRun(error, result))
@@ -406,7 +433,15 @@ impl Shard {
 
     /// Runs a script until it ends or has to wait for keys, locks, a task or another time slice.
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
-        match self.run_slice(io, invocation, &mut attempt) {
+        let before = memory::thread_bytes();
+        let outcome = self.run_slice(io, invocation, &mut attempt);
+        attempt.allocated_bytes += usize::try_from(memory::thread_bytes() - before).unwrap_or(0);
+        let kept_bytes = if outcome.is_ok() { attempt.run.reply().buf.len() } else { attempt.allocated_bytes };
+        if let Some(dropped) = attempt.lacks_room(invocation, kept_bytes) {
+            self.abandon_attempt(io, attempt);
+            return Progress::Dropped(dropped);
+        }
+        match outcome {
             Ok(()) => {
                 if let Some(sample) = &attempt.footprint.sample {
                     self.key_usage.finish(&mut self.metrics.stats.counters, sample);
@@ -464,7 +499,6 @@ impl Shard {
             self.notify(io, shard, Notice::ScriptDenials(request.origin.socket, denials));
         }
         let mut response = ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, out);
-        self.client_memory.note_reply(&mut self.gates, request.command, response.reply_bytes as usize);
         hold_function_reply(&self.env, &self.gates, &mut self.data, &self.transactions, request.command, &mut response);
         response
     }

@@ -14,7 +14,8 @@ use super::footprint::{FetchedKeys, Footprint};
 use super::invocation::{Invocation, declared_keys};
 use super::long::Stage;
 use super::pending::Status;
-use super::{Attempt, Ending, Need, Progress, Scope, Scripts, calls};
+use super::{Attempt, Ending, Need, Progress, RemoteCommand, Scope, Scripts, calls};
+use crate::acl::User;
 use crate::base::clock;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Handler, Server, clipped};
@@ -408,6 +409,14 @@ impl Shard {
                 self.script_scheduler().request_script_locks(io, job, Scope::DeclaredKeys);
             }
             Progress::Conflicted(_) => self.script_scheduler().request_script_locks(io, job, Scope::WholeNode),
+            Progress::Dropped(dropped) => {
+                self.scripts.pending.remove(job.status);
+                let request = &job.batch.requests[0];
+                let user = job.invocation.user.as_deref().map(User::name);
+                let command =
+                    RemoteCommand { from: job.invocation.client_shard, user, request, args: &job.batch.args(request) };
+                self.hold_for_credit(io, command, dropped);
+            }
             Progress::Suspended(mut attempt, need) => {
                 // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys
                 // queue for those locks, and they must be refused at once.

@@ -39,6 +39,8 @@ pub(super) struct Unit {
     /// The flags that decide whether the unit may run. They are empty for a unit from this node's primary.
     pub traits: CombinedFlags,
     pub commands: Range<usize>,
+    /// Whether this is a split read that its owners may drop for lack of memory. Its client has nothing else in flight.
+    pub may_wait: bool,
 }
 
 impl Unit {
@@ -121,7 +123,7 @@ pub(crate) struct Bundle {
     /// The owner of each key of a split command.
     pub(super) owners: Vec<u16>,
     keys: usize,
-    /// The number of keys in the units that only read.
+    /// The number of keys that are read without credit, and cannot be dropped.
     pub(super) read_keys: usize,
     /// The size of all arguments.
     bytes: usize,
@@ -134,17 +136,10 @@ pub(crate) struct Bundle {
 // A unit's index has 16 bits. The first limit bounds a tick's bundle, and the second a client's diverted units.
 const _: () = assert!(BUNDLE_KEYS + MAX_PENDING_REPLIES < u16::MAX as usize);
 
-const LARGE_BLOCKS_PER_BUNDLE: usize = 4;
-
 impl Bundle {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.bytes >= threshold!(BATCH_BYTES)
-    }
-
-    /// Counts a block whose reply may be large. A bundle's replies share a buffer, which is freed only after the last.
-    pub(super) fn count_large_block(&mut self) {
-        self.keys += BUNDLE_KEYS / LARGE_BLOCKS_PER_BUNDLE;
     }
 
     /// Returns the arguments of the command with this index.
@@ -178,6 +173,7 @@ impl Bundle {
                     kind: unit.kind,
                     traits: CombinedFlags::of_flags(table.get(self.entries[command].id).flags),
                     commands: command..command + 1,
+                    may_wait: false,
                 }
             })
         })
@@ -201,8 +197,8 @@ impl Bundle {
             self.add_command(id, &args, keys, is_split, unit.kind == UnitKind::Pipeline);
         }
         self.keys += draft.keys().len();
-        let writes = draft.traits().may_propagate();
-        self.end_unit(unit.traits, writes, if writes { 0 } else { draft.keys().len() });
+        let read_keys = if unit.may_wait || unit.kind == UnitKind::Block { 0 } else { draft.read_keys() };
+        self.end_unit(unit.traits, draft.traits().may_propagate(), read_keys);
         self.units.push(Unit { commands: first..self.entries.len(), ..unit });
         self.count();
         self.bytes - bytes_before
@@ -271,7 +267,13 @@ impl Bundle {
             last.commands.end = end;
             last.traits = last.traits.and(series.traits);
         } else {
-            self.units.push(Unit { origin, kind: UnitKind::Pipeline, traits: series.traits, commands: first..end });
+            self.units.push(Unit {
+                origin,
+                kind: UnitKind::Pipeline,
+                traits: series.traits,
+                commands: first..end,
+                may_wait: false,
+            });
         }
         let unit = self.units.len() as u16 - 1;
         for (OneKey { id, flags, args, hash, .. }, &owner) in commands.zip(&series.owners[..series.count]) {

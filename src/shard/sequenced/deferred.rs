@@ -2,8 +2,8 @@
 //!
 //! An owner cannot make a placed bundle wait, and a pipeline's replies may be far larger than expected. So once a client
 //! has used its [`Budget`], the owner returns a copy-on-write copy of each large collection that the client reads.
-//! It does that for a reply that needs credit too. The client's shard runs the command on that copy when it has room for
-//! the reply.
+//! It does that for a dropped read too (`clients/replies.rs`). The client's shard runs the command on that copy when it has
+//! room for the reply.
 //!
 //! Invariants
 //! - The owner admits a deferred read and records the access. The copy and the bundle's time decide the reply.
@@ -19,13 +19,14 @@ use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::keyspace::{CopyReader, KeyCopy};
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, Overflow, Writer};
+use crate::resp::{Args, Mark, Out, Overflow, Writer};
 use crate::runtime::SocketId;
 use crate::session::batch::{Origin, Response};
 use crate::session::client::{Client, PauseReason};
-use crate::session::credit::ReplyCredit;
+use crate::session::credit::{Dropped, ReplyCredit};
 use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
+use crate::shard::clients::credit::Need;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
 use crate::shard::pipeline::call::Call;
@@ -118,7 +119,7 @@ impl Responder<'_> {
                     self.sequenced.deferred.queues.push_back(queue);
                 }
             }
-            if self.metrics.command_began() > slice_end || self.client_memory.tick.is_reached() {
+            if self.metrics.command_began() > slice_end || self.client_memory.is_tick_full() {
                 break;
             }
         }
@@ -129,53 +130,73 @@ impl Responder<'_> {
         while bytes <= self.client_memory.turn_bytes()
             && self.metrics.command_began() <= slice_end
             && self.client_memory.is_due(self.env, client, queue)
-            && let Some(id) = queue.reads.front().map(|read| queue.bundle.entries[read.command].id)
-            && self.client_memory.admits_deferred_read(self.env, client, id)
-            && let Some(read) = queue.reads.pop_front()
+            && let Some(read) = queue.reads.front_mut()
+            && let Some(response) = self.run_deferred_read(client, &queue.bundle, read)
         {
             let command = read.command;
-            let response = self.run_deferred_read(client, &queue.bundle, read);
-            self.metrics.record(id, &response);
+            queue.reads.pop_front();
+            self.metrics.record(queue.bundle.entries[command].id, &response);
             self.charge_client(client, &queue.bundle, command, &response);
             client.output.replies.window.note_time(response.nanoseconds, LONG_SLICE_NS);
             self.clients.on_remote_reply(&self.env.commands, client);
             bytes += response.reply_bytes as usize;
         }
-        self.client_memory.tick.note_output(bytes);
     }
 
-    fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
+    /// Answers a deferred read. Returns `None` if it waits for credit instead.
+    fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: &mut DeferredRead) -> Option<Response> {
         rare_path!("a read is deferred");
+        let mut out = self.clients.take_buffer();
+        let mut response = self.read_copy(bundle, read, &mut out, Some(Mark::default()));
+        if response.overflow == Overflow::Headroom {
+            let bytes = out.dropped_bytes();
+            if !self.client_memory.has_reply_credit(self.env, client, Need::InFlight, bytes) {
+                rare_path!("a deferred read waits for credit");
+                self.client_memory.await_credit_in_flight(self.env, client, Dropped { bytes });
+                return None;
+            }
+            if out.reserve_for_reply(bytes.min(self.dispatch.max_reply_bytes)) {
+                response = self.read_copy(bundle, read, &mut out, None);
+            }
+        }
+        let reply = Mark::default()..out.share_long_reply(Mark::default());
+        self.clients.ensure_output_buffer(client);
+        if client.output.replies.answer(read.origin.sequence, &out, reply, &mut client.output.ready) {
+            client.output.overflow |= response.overflow;
+        }
+        self.clients.recycle(out);
+        self.metrics.stats.counters.deferred_reads += 1;
+        Some(Response { nanoseconds: self.metrics.lap(), ..response })
+    }
+
+    /// Writes a deferred read's reply into an empty buffer.
+    fn read_copy(
+        &mut self,
+        bundle: &Bundle,
+        read: &mut DeferredRead,
+        out: &mut Out,
+        droppable: Option<Mark>,
+    ) -> Response {
         let call = Call::of_sequenced(&self.env.commands, &read.origin, bundle.entries[read.command].id);
         let reader = self.sequenced.deferred.reader.get_or_insert_with(|| self.data.keyspace_mut().new_copy_reader());
         let mut response = Response { hold: read.hold, ..Response::default() };
-        self.clients.ensure_output_buffer(client);
         self.env.set_busy_since(self.metrics.command_began());
-        let is_wanted = client.output.replies.answer_with(read.origin.sequence, &mut client.output.ready, |out| {
-            let start = out.end();
-            let bytes_before = out.len();
-            let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
-            let outcome = out.write_reply(call.proto, max_bytes, |out| {
-                let args = bundle.args(read.command);
-                let now = Now { unix_ms: bundle.now_ms, ..self.env.now };
-                reader.read(read.copy, now, |keys| self.data.read_from(keys, &call, &args, out))
-            });
-            response.overflow = outcome.unwrap_or_else(|error| {
-                Writer::new(out, call.proto).error(error.message());
-                self.metrics.stats.record_error(error.message());
-                response.result = CallResult::Failed;
-                Overflow::None
-            });
-            self.client_memory.note_reply(self.gates, call.id, out.buf.len() - start.bytes);
-            out.debug_assert_values(start, i128::from(!response.overflow.is_some())..=1);
-            response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
+        let outcome = out.write_reply(call.proto, self.dispatch.max_reply_bytes, |out| {
+            let args = bundle.args(read.command);
+            let now = Now { unix_ms: bundle.now_ms, ..self.env.now };
+            reader.read(&mut read.copy, now, |keys| {
+                self.data.read_from(keys, &call, &args, out.droppable_after(droppable))
+            })
         });
         self.env.set_busy_since(0);
-        if is_wanted {
-            client.output.overflow |= response.overflow;
-        }
-        self.metrics.stats.counters.deferred_reads += 1;
-        Response { nanoseconds: self.metrics.lap(), ..response }
+        response.overflow = outcome.unwrap_or_else(|error| {
+            Writer::new(out, call.proto).error(error.message());
+            self.metrics.stats.record_error(error.message());
+            response.result = CallResult::Failed;
+            Overflow::None
+        });
+        out.debug_assert_values(Mark::default(), i128::from(!response.overflow.is_some())..=1);
+        Response { reply_bytes: u32::try_from(out.len()).unwrap_or(u32::MAX), ..response }
     }
 }
 
@@ -196,6 +217,7 @@ impl Shard {
                 ctx.out.null();
                 Ok(())
             },
+            may_wait: false,
             ..*call
         };
         let piece = Piece::of(self.run_handler(&access, args, &mut output.replies), &output.replies);

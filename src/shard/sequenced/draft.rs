@@ -8,6 +8,7 @@ use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
+use crate::commands::split::Combine;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
@@ -50,6 +51,8 @@ pub(super) struct Draft {
     has_costly_command: bool,
     /// The number of keys, fields and other arguments, each of which may add a value to the reply.
     items: usize,
+    /// The number of keys whose values a read returns.
+    read_keys: usize,
     transit: Transit,
 }
 
@@ -82,6 +85,7 @@ impl Draft {
         self.traits = CombinedFlags::default();
         self.has_costly_command = false;
         self.items = 0;
+        self.read_keys = 0;
     }
 
     fn add(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
@@ -107,6 +111,9 @@ impl Draft {
         self.traits = self.traits.and(traits);
         self.has_costly_command |= !router.dispatch.cost(id).is_bounded();
         self.items += if is_split { self.keys.len() - first } else { args.len() - 1 };
+        if !traits.may_propagate() && split.is_none_or(|split| split.combine == Combine::Values) {
+            self.read_keys += self.keys.len() - first;
+        }
         is_split || !is_spread
     }
 
@@ -147,6 +154,10 @@ impl Draft {
 
     pub(super) fn items(&self) -> usize {
         self.items
+    }
+
+    pub(super) fn read_keys(&self) -> usize {
+        self.read_keys
     }
 
     pub(super) fn has_split_command(&self) -> bool {

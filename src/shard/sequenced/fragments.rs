@@ -11,12 +11,13 @@ use crate::base::prefetch;
 use crate::base::swarm::threshold;
 use crate::journal::log::{LogBlock, LogMark};
 use crate::keyspace::KeyHash;
-use crate::resp::Args;
+use crate::resp::{Args, Mark};
 use crate::session::hold::Hold;
 use crate::shard::limits::FRAGMENTS_PER_STEP;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
+use crate::transaction::locks::Mode;
 
 /// A part that is running.
 struct Progress<'a> {
@@ -108,7 +109,7 @@ impl Shard {
         let Progress { bundle, part, ref mut output, ref mut budget, ref mut pipeline_end, .. } = *progress;
         let unit = &bundle.units[usize::from(fragments[0].unit)];
         let pieces_before = output.pieces.len();
-        budget.begin_unit(unit.socket(), output.replies.buf.len());
+        budget.begin_unit(unit.socket(), output.replies.len());
         let mut count = 0;
         for fragment in fragments.iter().take_while(|fragment| fragment.unit == fragments[0].unit) {
             count += 1;
@@ -117,19 +118,16 @@ impl Shard {
             output.prefetch_room();
             let call = Call {
                 hash: Some(fragment.key_hash()),
+                may_wait: fragment.mode == Mode::Shared,
                 ..Call::of_sequenced(&self.env.commands, &unit.origin, fragment.id)
             };
-            let credit =
-                || self.client_memory.credit_to_run(&self.env, self.data.keyspace(), call.id, call.database, &args);
-            let defers = budget.is_spent(output.replies.buf.len()) || self.gates.large_replies && credit().is_some();
-            if defers && let Some(piece) = self.defer_read(&call, &args, output) {
-                budget.charge(piece.nanoseconds);
-                output.pieces.push(piece);
-            } else {
-                let response = self.run_handler(&call, &args, &mut output.replies);
-                budget.charge(response.nanoseconds);
-                output.pieces.push(Piece::of(response, &output.replies));
-            }
+            let defers = budget.is_spent(output.replies.len());
+            let piece = match defers.then(|| self.defer_read(&call, &args, output)).flatten() {
+                Some(piece) => piece,
+                None => self.run_or_defer_read(&call, &args, output),
+            };
+            budget.charge(piece.nanoseconds);
+            output.pieces.push(piece);
             if bundle.is_logged && self.data.log_end() != *pipeline_end {
                 *pipeline_end = self.data.log_end();
                 output.note_writes(*pipeline_end);
@@ -140,6 +138,23 @@ impl Shard {
             self.metrics.stats.counters.remote_commands_executed += (output.pieces.len() - pieces_before) as u64;
         }
         count
+    }
+
+    /// Runs a whole command. A pipelined read whose reply finds no room is deferred if it can be.
+    #[inline(always)]
+    fn run_or_defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Piece {
+        let start = output.replies.end();
+        let mut response = self.run_handler(call, args, &mut output.replies);
+        if call.is_dropped(&response) {
+            if let Some(piece) = self.defer_read(call, args, output) {
+                return piece;
+            }
+            response = self.repeat_handler(call, args, response, &mut output.replies);
+        }
+        if !call.applied {
+            output.replies.share_long_reply(start);
+        }
+        Piece::of(response, &output.replies)
     }
 
     /// Runs fragments of one command of a multi-shard unit. Inside a block, a command is not admitted a second time,
@@ -160,7 +175,7 @@ impl Shard {
             Role::FurtherKey => return,
         };
         let unit = &bundle.units[usize::from(first.unit)];
-        let call = Call::of_sequenced(&self.env.commands, &unit.origin, first.id);
+        let call = Call { may_wait: unit.may_wait, ..Call::of_sequenced(&self.env.commands, &unit.origin, first.id) };
         let output = &mut *progress.output;
         let max_reply_bytes = self.dispatch.max_reply_bytes;
         if progress.unit.replace(first.unit) != Some(first.unit) {
@@ -176,7 +191,7 @@ impl Shard {
             self.run_split(&call, &args, fragments, hashes, output)
         } else {
             let call = Call { hash: Some(hashes[0]), ..call };
-            Piece::of(self.run_handler(&call, &args, &mut output.replies), &output.replies)
+            self.run_or_defer_read(&call, &args, output)
         };
         progress.unit_writes = self.data.log_mut().leave_block();
         self.dispatch.max_reply_bytes = max_reply_bytes;
@@ -188,7 +203,7 @@ impl Shard {
         }
         // A replica finds the failures of its primary's commands in their replies.
         if piece.overflow.is_some() && (is_split || !call.applied) {
-            // The unit's client will be closed, so its reply leaves the room to other clients.
+            // The unit will run again or its client be closed, so its reply leaves the room to other clients.
             output.empty_pieces_from(progress.first_piece);
             progress.first_piece = output.pieces.len();
             progress.unit_limit = 0;
@@ -212,6 +227,8 @@ impl Shard {
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let mut changed = false;
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
+            // Small parts of many units can fill the headroom too.
+            let out = out.droppable_after(call.may_wait.then(Mark::default));
             changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
                 for (fragment, hash) in fragments.iter().zip(hashes) {
                     let Role::SplitKey(argument) = fragment.role else { unreachable!("the command was split") };

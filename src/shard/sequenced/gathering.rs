@@ -16,7 +16,6 @@ use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::session::multi::Needs;
 use crate::session::table::ClientTable;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::data::eviction::{Demand, Evictor};
@@ -91,7 +90,6 @@ struct Gatherer<'a> {
     data: &'a mut Data,
     transactions: &'a Transactions,
     clients: &'a mut ClientTable,
-    client_memory: &'a mut ClientMemory,
     pauses: &'a Pauses,
     metrics: &'a mut Metrics,
     sequenced: &'a Sequenced,
@@ -137,22 +135,14 @@ impl Gatherer<'_> {
     fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
         let draft = &self.sequenced.draft;
         let counts = [draft.commands().len(), draft.keys().len()];
-        let read_keys = if draft.traits().may_propagate() { 0 } else { draft.keys().len() };
-        self.after_gathering(io, client, counts, read_keys);
+        self.after_gathering(io, client, counts);
     }
 
     #[inline(always)]
-    fn after_gathering(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        [commands, keys]: [usize; 2],
-        read_keys: usize,
-    ) {
+    fn after_gathering(&mut self, io: &mut ShardIo, client: &mut Client, [commands, keys]: [usize; 2]) {
         let counters = &mut self.metrics.stats.counters;
         counters.sequenced_commands += commands as u64;
         counters.sequenced_keys += keys as u64;
-        self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(read_keys));
         // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
         // limit the work that a client can order in advance.
         if client.output.replies.sequenced_weight() >= threshold!(SEQUENCED_KEYS_PER_CLIENT) {
@@ -214,13 +204,20 @@ impl Shard {
         client.output.replies.wait_in_sequence(self.env.id, client.output.muted, series.count, series.weight);
         client.output.replies.add_request_bytes(series.bytes);
         self.metrics.stats.counters.remote_commands_sent += series.remote;
-        self.gatherer().after_gathering(io, client, [series.count; 2], series.reads);
+        self.gatherer().after_gathering(io, client, [series.count; 2]);
         series.count
+    }
+
+    /// Returns how many more keys may be read by commands that cannot be dropped.
+    #[inline]
+    fn room_for_reads(&self) -> usize {
+        self.client_memory.max_read_keys().saturating_sub(self.sequenced.read_keys())
     }
 
     /// Finds how many of the commands may be sequenced now. The last one may exceed a limit of the client.
     #[inline(never)]
     fn measure_series<'a>(&mut self, client: &Client, commands: impl Iterator<Item = OneKey<'a>>) -> Series {
+        let max_reads = self.room_for_reads();
         let Shard { env, gates, dispatch, data, sequenced, .. } = self;
         let mut scale = Scale::new(env, gates, dispatch, data);
         let replies = &client.output.replies;
@@ -231,7 +228,8 @@ impl Shard {
         for (OneKey { id, flags, args, hash, is_here, .. }, place) in commands.zip(&mut series.owners[..max_count]) {
             let traits = CombinedFlags::of_flags(flags);
             let owner = env.slots.shard_of(hash.slot);
-            if !sequenced.admits_key(env, owner, hash, mode_of(traits)) {
+            let reads = series.reads + usize::from(!traits.may_propagate());
+            if reads > max_reads || !sequenced.admits_key(env, owner, hash, mode_of(traits)) {
                 break;
             }
             let Some(extra_weight) = scale.extra_weight(id, args, traits.may_propagate()) else { break };
@@ -239,7 +237,7 @@ impl Shard {
             series.count += 1;
             series.bytes += args.request_bytes();
             series.weight += args.len() - 1 + extra_weight;
-            series.reads += usize::from(!traits.may_propagate());
+            series.reads = reads;
             series.remote += u64::from(!is_here);
             series.traits = series.traits.and(traits);
             series.last = Some(id);
@@ -256,6 +254,12 @@ impl Shard {
         if !self.sequenced.draft.of_command(router, call.id, args) {
             return false;
         }
+        let may_wait = self.sequenced.draft.read_keys() > self.room_for_reads() && !call.applied;
+        if may_wait
+            && !(self.sequenced.draft.has_split_command() && client.output.replies.is_empty() && !client.output.muted)
+        {
+            return false;
+        }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
             true => (UnitKind::Split, self.gatherer().admit_multi_shard(client, args.request_bytes())),
             false => (UnitKind::Pipeline, self.gatherer().admit_single(call.id, args)),
@@ -268,7 +272,10 @@ impl Shard {
             self.metrics.stats.counters.coordinated_commands += 1;
             self.metrics.stats.counters.extra_split_keys += self.sequenced.draft.keys().len() as u64 - 1;
         }
-        self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((call.id, *args)));
+        self.sequenced.gather(&self.env, client, kind, weight, may_wait, std::iter::once((call.id, *args)));
+        if may_wait {
+            client.paused_by.add(PauseReason::BARRIER);
+        }
         self.gatherer().after_gathering_draft(io, client);
         self.sequenced.draft.free_if_long();
         true
@@ -293,7 +300,7 @@ impl Shard {
         let Some(weight) = weight else { return false };
         self.metrics.stats.counters.coordinated_commands += 1;
         if let Some(multi) = client.block.queued.take() {
-            self.sequenced.gather(&self.env, client, UnitKind::Block, weight, multi.batch.commands());
+            self.sequenced.gather(&self.env, client, UnitKind::Block, weight, false, multi.batch.commands());
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
@@ -311,7 +318,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &self.transactions,
             clients: &mut self.clients,
-            client_memory: &mut self.client_memory,
             pauses: &self.pauses,
             metrics: &mut self.metrics,
             sequenced: &self.sequenced,
@@ -366,18 +372,16 @@ impl Sequenced {
         client: &mut Client,
         kind: UnitKind,
         weight: usize,
+        may_wait: bool,
         commands: impl Iterator<Item = (CommandId, Args<'a>)>,
     ) {
         let open = self.open_bundle(client.socket, self.draft.needs_slow_shard(env));
         let draft = &self.draft;
         let bundle = &mut self.ready[open];
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
-        let unit = Unit { origin: client.origin(), kind, traits, commands: 0..0 };
+        let unit = Unit { origin: client.origin(), kind, traits, commands: 0..0, may_wait };
         let replies = &mut client.output.replies;
         replies.wait_in_sequence(env.id, client.output.muted, 1, weight);
         replies.add_request_bytes(bundle.add(unit, draft, commands));
-        if kind == UnitKind::Block && draft.has_costly_command() && client.credit.grant.is_some() {
-            bundle.count_large_block();
-        }
     }
 }

@@ -124,8 +124,8 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
-    /// Takes the outputs of a bundle's parts. Returns the size of their replies.
-    pub(super) fn begin(&mut self, bundle: &Bundle, shards: usize) -> usize {
+    /// Takes the outputs of a bundle's parts.
+    pub(super) fn begin(&mut self, bundle: &Bundle, shards: usize) {
         self.readers.resize_with(shards, Reader::default);
         self.transit.cover([capacity_of(&self.readers)]);
         self.key = 0;
@@ -149,7 +149,6 @@ impl Joiner {
         }
         self.log.reserve(logged_bytes);
         self.has_large_replies = reply_bytes > threshold!(MIN_CREDIT_BYTES);
-        reply_bytes
     }
 
     /// Returns the emptied outputs to their parts, and takes the bundle's log batch.
@@ -232,7 +231,7 @@ impl Joiner {
         split.begin_reply(&mut Writer::new(out, unit.origin.proto), &args);
         let owners = bundle.owners[keys].iter().map(|owner| usize::from(*owner));
         if self.has_large_replies && has_values {
-            // A buffer that doubles would exceed the reply's credit.
+            // A buffer that doubles would take up to twice the memory.
             out.try_reserve(owners.clone().map(|owner| self.readers[owner].measure_piece()).sum());
         }
         let mut sum = Sum::default();

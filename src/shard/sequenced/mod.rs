@@ -34,7 +34,6 @@
 mod bundle;
 mod deferred;
 mod draft;
-mod forecast;
 mod fragments;
 mod gathering;
 #[expect(unsafe_code)]
@@ -59,7 +58,8 @@ pub(crate) use stretch::{Step, StepKind, Stretch};
 use wave::WaveOffer;
 pub(crate) use wave::{FailedCommand, KeyFinder, Wave};
 
-use super::limits::{OUTBOX_BATCHES, SPARE_BUNDLES, TRIMS_PER_LAST_BUNDLE};
+use super::clients::memory::ClientMemory;
+use super::limits::{OUTBOX_BATCHES, SPARE_BUNDLES, TICK_HOLD_MS, TRIMS_PER_LAST_BUNDLE};
 use super::{Env, ShardIo};
 use crate::resp::Out;
 use crate::transaction::summary::LockSummary;
@@ -78,7 +78,9 @@ pub(super) struct Sequenced {
     in_flight: usize,
     /// Whether this shard has just offered a bundle to itself.
     has_own_part: bool,
-    forecast: forecast::Forecast,
+    /// The keys that the placed bundles read, and when the first left or one last returned.
+    placed_read_keys: usize,
+    progress_ms: u64,
     /// The bundles and waves that have run here in this tick.
     finished: Vec<order::Offer>,
     /// The buffer for the replies to a wave's commands.
@@ -113,10 +115,17 @@ impl Sequenced {
         !self.ready.is_empty()
     }
 
-    /// Returns the estimated size of the replies that the bundles in flight will return.
+    /// Returns the number of keys whose values the owners will copy without being able to wait.
     #[inline]
-    pub(super) fn expected_reply_bytes(&self) -> usize {
-        self.forecast.bytes_in_flight()
+    fn read_keys(&self) -> usize {
+        self.placed_read_keys + self.ready.iter().map(|bundle| bundle.read_keys).sum::<usize>()
+    }
+
+    /// Returns whether further turns should wait for the bundles in flight, instead of taking a slower path.
+    #[inline]
+    pub(super) fn has_enough_reads(&self, env: &Env, memory: &ClientMemory) -> bool {
+        self.read_keys() > memory.enough_read_keys()
+            && (self.in_flight == 0 || env.now.steady_ms.abs_diff(self.progress_ms) < TICK_HOLD_MS)
     }
 
     /// Frees the buffers that are left over from a burst. One small bundle and the joiner last longer unless memory is

@@ -276,8 +276,11 @@ impl Sequenced {
         let is_placed = is_free
             && bundle.placement.take_place_if(bundle.is_logged, &shared.sequencer, &shared.tickets, is_uncached);
         if is_placed {
+            if self.in_flight == 0 {
+                self.progress_ms = env.now.steady_ms;
+            }
             self.in_flight += 1;
-            self.forecast.on_placed(bundle.read_keys);
+            self.placed_read_keys += bundle.read_keys;
             metrics.stats.counters.bundles += 1;
             let others = bundle.participants.iter().filter(|owner| **owner != env.id);
             metrics.stats.counters.bundle_parts_sent += others.count() as u64;

@@ -15,12 +15,12 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Out, Overflow, Writer};
 use crate::session::batch::{Origin, Response};
 use crate::session::client::Client;
+use crate::session::credit::Dropped;
 use crate::session::table::ClientTable;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::data::Data;
 use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
 use crate::shard::pipeline::Dispatch;
-use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::replication::Replication;
@@ -41,7 +41,6 @@ struct Written {
 /// Gives clients the replies of returned bundles, including those of deferred reads.
 pub(in crate::shard) struct Responder<'a> {
     pub(super) env: &'a Env,
-    pub(super) gates: &'a mut Gates,
     pub(super) dispatch: &'a Dispatch,
     pub(super) data: &'a mut Data,
     pub(super) clients: &'a mut ClientTable,
@@ -153,8 +152,21 @@ impl Responder<'_> {
 
     fn answer_multi_shard(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
         let output = &mut client.output;
-        let write = |out: &mut Out| joiner.join_unit(self.dispatch, bundle, unit, out);
-        if output.replies.answer_with(unit.origin.sequence, &mut output.ready, write) {
+        let mut is_dropped = false;
+        let is_wanted = output.replies.answer_with(unit.origin.sequence, &mut output.ready, |out| {
+            let start = out.end();
+            joiner.join_unit(self.dispatch, bundle, unit, out);
+            is_dropped = unit.may_wait && joiner.responses[0].overflow == Overflow::Headroom;
+            if is_dropped {
+                out.truncate(start);
+            }
+        });
+        if is_dropped {
+            // A transaction measures the reply without a copy of the values.
+            let command = (unit.origin, bundle.entries[unit.commands.start].id, &bundle.args(unit.commands.start));
+            return self.client_memory.retry_with_credit(self.env, client, command, Dropped { bytes: 0 });
+        }
+        if is_wanted {
             joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
         }
         for (command, response) in unit.commands.clone().zip(&joiner.responses) {
@@ -168,7 +180,6 @@ impl Responder<'_> {
     fn record_multi_shard(&mut self, bundle: &Bundle, unit: &Unit, joiner: &Joiner) {
         for (entry, response) in bundle.entries[unit.commands.clone()].iter().zip(&joiner.responses) {
             self.metrics.record(entry.id, response);
-            self.client_memory.note_remote_reply(self.gates, self.dispatch, entry.id, response);
         }
         if unit.kind == UnitKind::Block {
             let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
@@ -220,9 +231,10 @@ impl Shard {
     pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
         assert!(bundle.sender == self.env.id && self.sequenced.in_flight > 0, "a bundle returns that is not in flight");
         self.sequenced.in_flight -= 1;
+        self.sequenced.placed_read_keys -= bundle.read_keys;
+        self.sequenced.progress_ms = self.env.now.steady_ms;
         let mut joiner = take(&mut self.sequenced.joiner);
-        let reply_bytes = joiner.begin(&bundle, self.env.shards());
-        self.sequenced.forecast.on_finished(bundle.read_keys, reply_bytes);
+        joiner.begin(&bundle, self.env.shards());
         let mut responder = self.responder();
         for units in bundle.units.chunk_by(|a, b| a.socket() == b.socket()) {
             responder.answer_units(&bundle, units, &mut joiner);
@@ -249,7 +261,6 @@ impl Shard {
     pub(in crate::shard) fn responder(&mut self) -> Responder<'_> {
         Responder {
             env: &self.env,
-            gates: &mut self.gates,
             dispatch: &self.dispatch,
             data: &mut self.data,
             clients: &mut self.clients,

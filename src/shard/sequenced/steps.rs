@@ -178,6 +178,7 @@ fn call_of(env: &Env, step: &Step) -> Call {
         hash: None,
         visiting: false,
         blocks: false,
+        may_wait: false,
     }
 }
 

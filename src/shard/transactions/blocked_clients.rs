@@ -108,15 +108,15 @@ impl BlockedClients {
     }
 }
 
-/// Returns the blocked command of the waiter in `turn`, if that command is still blocked.
-pub(super) fn blocked_command_of(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
-    clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
+/// Returns the blocked command of a waiter, if that command is still blocked.
+pub(super) fn blocked_command_of(clients: &ClientTable, waiter: Waiter) -> Option<&Blocked> {
+    clients.get(waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == waiter)
 }
 
 /// Returns the second key that a blocked command needs, such as BLMOVE's destination. Returns `None` if the command
 /// needs none or is not blocked any more.
 pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
-    let blocked = blocked_command_of(clients, turn)?;
+    let blocked = blocked_command_of(clients, turn.waiter)?;
     let args = blocked.args.args();
     let database = blocked.database;
     let key = args.get(blocked.extra_key?);
@@ -124,12 +124,11 @@ pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) 
     (key != of_turn).then(|| (KeyId::new(database, hasher.hash(key)), key.into()))
 }
 
-/// Returns a transaction plan for all keys of a command, if it is still blocked.
-pub(super) fn plan_of_waiter(env: &Env, keyspace: &Keyspace, clients: &ClientTable, turn: Turn) -> Option<Plan> {
-    let blocked = blocked_command_of(clients, turn)?;
-    let mut plan = Plan::new(&env.slots, turn.waiter.socket);
+/// Returns a transaction plan for all keys of a blocked command.
+pub(super) fn plan_of_blocked(env: &Env, keyspace: &Keyspace, blocked: &Blocked) -> Plan {
+    let mut plan = Plan::new(&env.slots, blocked.waiter.socket);
     plan.command(keyspace, env.commands.get(blocked.command), &blocked.args.args(), blocked.database);
-    Some(plan)
+    plan
 }
 
 #[cfg(test)]

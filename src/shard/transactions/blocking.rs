@@ -13,7 +13,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::blocked_clients::plan_of_blocked;
 use super::due_moves::keys_of_move;
+use super::in_progress::Work;
 use super::{Rounds, Transactions};
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
@@ -24,9 +26,9 @@ use crate::observe::stats::CallResult;
 use crate::resp::Args;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
+use crate::session::credit::Dropped;
 use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::{Acknowledged, ControlRequest};
 use crate::shard::data::Data;
@@ -97,7 +99,6 @@ pub(in crate::shard) struct Waits<'a> {
     data: &'a mut Data,
     transactions: &'a mut Transactions,
     clients: &'a mut ClientTable,
-    client_memory: &'a ClientMemory,
     fairness: &'a mut Fairness,
     moves: &'a mut ClientMoves,
     pauses: &'a Pauses,
@@ -140,6 +141,7 @@ impl Waits<'_> {
             at_timeout: block.timeout_reply,
             extra_key: block.extra_key,
             ack_wait_id: None,
+            is_dropped: false,
             nanoseconds,
         }));
         if let Some(keys) = keys_of_move(self.data.keyspace().hasher(), blocked) {
@@ -301,34 +303,48 @@ impl Shard {
         client: &mut Client,
         call: &Call,
         args: &Args<'_>,
-    ) {
-        let response = self.run_here(io, client, call, args);
+    ) -> Result<(), Dropped> {
+        self.client_memory.admit_stream_read(&self.env, client, call.id)?;
+        let response = self.run_here(io, client, call, args)?;
         match self.data.blocking_mut().block.take() {
             Some(block) => {
                 self.waits().start_waiting(io, client, call, args, block, response.nanoseconds);
             }
             None => self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response),
         }
+        Ok(())
     }
 
     /// Reruns a local client's command, if it is still blocked, now that an awaited key is ready and available on this
     /// shard.
     pub(super) fn serve_waiter(&mut self, io: &mut ShardIo, turn: Turn) {
-        self.with_connection(turn.waiter.socket, |shard, connection| {
+        self.serve_blocked(io, turn.waiter, Some(turn.argument));
+    }
+
+    /// Begins the transaction that serves a dropped reader, and returns its number.
+    pub(in crate::shard) fn check_out_for_dropped_reader(&mut self, io: &mut ShardIo, blocked: &Blocked) -> usize {
+        let plan = plan_of_blocked(&self.env, self.data.keyspace(), blocked);
+        self.transactor().begin_transaction(io, plan, Work::ServeDropped(blocked.waiter))
+    }
+
+    /// Reruns a blocked command for the key at the argument `ready_key`, or a dropped one for all its keys.
+    pub(super) fn serve_blocked(&mut self, io: &mut ShardIo, waiter: Waiter, ready_key: Option<usize>) {
+        self.with_connection(waiter.socket, |shard, connection| {
             let client = &mut connection.client;
-            if client.blocked.as_ref().is_some_and(|blocked| blocked.waiter == turn.waiter) {
-                shard.serve_client(io, client, turn.argument);
+            if client.blocked.as_ref().is_some_and(|it| it.waiter == waiter && it.is_dropped == ready_key.is_none()) {
+                shard.serve_client(io, client, ready_key);
             }
         });
     }
 
-    fn serve_client(&mut self, io: &mut ShardIo, client: &mut Client, argument: usize) {
+    fn serve_client(&mut self, io: &mut ShardIo, client: &mut Client, ready_key: Option<usize>) {
         let Some(mut blocked) = client.blocked.take() else { return };
         let Blocked { command: id, database, touches, .. } = *blocked;
         let Handler::Data(handler) = self.env.commands.get(id).handler else {
             unreachable!("only data commands block on keys")
         };
-        let call = Call { database, visiting: true, blocks: true, ..Call::of(client, id, handler, touches) };
+        let may_wait = self.dispatch.is_repeatable(id);
+        let call = Call { database, visiting: true, blocks: true, may_wait, ..Call::of(client, id, handler, touches) };
         let start = client.reply_start();
         if client.session.needs_acl_check()
             && let Err(error) = self.authorizer().authorize(io, client, id, &blocked.args.args())
@@ -340,13 +356,28 @@ impl Shard {
             return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         }
         self.metrics.begin_command();
-        *self.data.blocking_mut() = Blocking { ready_key: Some(argument), ..Blocking::default() };
-        let mut response = self.run_here(io, client, &call, &blocked.args.args());
+        *self.data.blocking_mut() = Blocking { ready_key, ..Blocking::default() };
+        let args = blocked.args.args();
+        let admitted = self.client_memory.admit_stream_read(&self.env, client, id);
+        let outcome = admitted.and_then(|()| self.run_here(io, client, &call, &args));
         let still_blocked = std::mem::take(self.data.blocking_mut()).block.is_some();
+        let was_dropped = std::mem::replace(&mut blocked.is_dropped, outcome.is_err());
+        let mut response = match outcome {
+            Ok(response) => response,
+            Err(dropped) => {
+                client.blocked = Some(blocked);
+                client.block.transaction = None;
+                return self.client_memory.await_credit_in_flight(&self.env, client, dropped);
+            }
+        };
         blocked.nanoseconds += response.nanoseconds;
         response.nanoseconds = blocked.nanoseconds;
+        let has_timed_out = was_dropped && blocked.until_ms.is_some_and(|at_ms| at_ms <= self.env.now.steady_ms);
         client.blocked = Some(blocked);
         if still_blocked {
+            if has_timed_out {
+                self.waits().abort_wait(io, client, None);
+            }
             return;
         }
         if let Some(blocked) = self.waits().end_waiting(io, client) {
@@ -398,7 +429,8 @@ impl Shard {
         self.transactions.blocked.on_alarm(alarm_ms);
         while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now.steady_ms) {
             self.with_connection(socket, |shard, connection| {
-                shard.waits().abort_wait(io, &mut connection.client, None)
+                // The data of a dropped reader has arrived in time.
+                !connection.client.is_dropped_reader() && shard.waits().abort_wait(io, &mut connection.client, None)
             });
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now.steady_ms) {
@@ -416,7 +448,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &mut self.transactions,
             clients: &mut self.clients,
-            client_memory: &self.client_memory,
             fairness: &mut self.fairness,
             moves: &mut self.moves,
             pauses: &self.pauses,

@@ -163,7 +163,9 @@ impl Shard {
             Work::Task { sender, .. } => sender.send(Err(error)),
             Work::Script(job) => self.on_script_transaction(io, job, Err(error)),
             Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Err(error)),
-            Work::Step { .. } | Work::Serve { .. } => unreachable!("this kind of work is never refused"),
+            Work::Step { .. } | Work::Serve { .. } | Work::ServeDropped(_) => {
+                unreachable!("this kind of work is never refused")
+            }
         }
     }
 }

@@ -303,6 +303,10 @@ impl Shard {
                 }
                 self.end_transaction(io, number);
             }
+            Work::ServeDropped(waiter) => {
+                self.serve_blocked(io, waiter, None);
+                self.end_transaction(io, number);
+            }
             Work::Task { sender, .. } => sender.send(Ok(number)),
             Work::Script(job) => self.on_script_transaction(io, job, Ok(number)),
             Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Ok(number)),

@@ -22,7 +22,7 @@ use crate::shard::{Env, scripts};
 use crate::transaction::checkout::{CheckOut, KeyUse, Parts};
 use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
 use crate::transaction::locks::Ticket;
-use crate::transaction::waiters::{KeyId, Turn};
+use crate::transaction::waiters::{KeyId, Turn, Waiter};
 
 /// The internal error for a transaction that may not wait and finds a key locked. Clients never see it.
 const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");
@@ -38,6 +38,8 @@ pub(crate) enum Work {
     Step { socket: SocketId },
     /// A blocked command, such as BLMOVE, that could not be served at once because its second key was locked.
     Serve { turn: Turn, name: KeyId },
+    /// A blocked read of streams that has waited for the credit for its reply.
+    ServeDropped(Waiter),
     /// An async task, which receives the transaction's number and must end the transaction itself. `traits` holds the
     /// flags of the command that the task runs under the locks.
     Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
@@ -57,7 +59,7 @@ impl Work {
             | Work::Task { socket, .. }
             | Work::Sequenced { socket, .. } => !replication.is_applier(*socket),
             Work::Script(job) => !job.is_from_primary(),
-            Work::Step { .. } | Work::Serve { .. } => false,
+            Work::Step { .. } | Work::Serve { .. } | Work::ServeDropped(_) => false,
         }
     }
 
@@ -69,9 +71,12 @@ impl Work {
     pub(super) fn client(&self) -> Option<SocketId> {
         match self {
             Work::Command { socket, .. } | Work::Block { socket } => Some(*socket),
-            Work::Step { .. } | Work::Serve { .. } | Work::Task { .. } | Work::Script(_) | Work::Sequenced { .. } => {
-                None
-            }
+            Work::Step { .. }
+            | Work::Serve { .. }
+            | Work::ServeDropped(_)
+            | Work::Task { .. }
+            | Work::Script(_)
+            | Work::Sequenced { .. } => None,
         }
     }
 }

@@ -405,7 +405,8 @@ impl Shard {
             Handler::Data(handler) => {
                 let call =
                     Call { visiting, hash: request.hash, ..Call::of(client, id, handler, request.origin.touches) };
-                self.execute_here(io, client, &call, args);
+                let outcome = self.execute_here(io, client, &call, args);
+                debug_assert!(outcome.is_ok(), "a command of a block is never dropped");
             }
             Handler::Server(server) => self.execute_server(io, client, id, server, args),
             Handler::Container => self.clients.reply_error(&mut self.metrics.stats, client, &Error::Syntax),
@@ -467,7 +468,6 @@ impl Shard {
         let socket = first.origin.socket;
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             self.metrics.record(request.command, response);
-            self.client_memory.note_remote_reply(&mut self.gates, &self.dispatch, request.command, response);
         }
         self.metrics.stats.record_call(
             self.dispatch.exec_id.index(),

@@ -27,6 +27,7 @@ use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::node_state::traits_of;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::Parts;
+use crate::transaction::waiters::Turn;
 
 /// Work that waits for a pause to end.
 enum Postponed {
@@ -124,10 +125,12 @@ fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlag
             let running = clients.get(*socket).and_then(|client| client.block.running.as_ref());
             running.map_or(CombinedFlags::default(), |running| running.traits)
         }
-        Work::Serve { turn, .. } => match blocked_command_of(clients, *turn) {
-            Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
-            None => CombinedFlags::default(),
-        },
+        Work::Serve { turn: Turn { waiter, .. }, .. } | Work::ServeDropped(waiter) => {
+            match blocked_command_of(clients, *waiter) {
+                Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
+                None => CombinedFlags::default(),
+            }
+        }
         // These commands belong to a MULTI block that has begun and must run to its end. Empty flags keep them from
         // being postponed.
         Work::Step { .. } => CombinedFlags::default(),

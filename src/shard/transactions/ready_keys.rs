@@ -16,7 +16,7 @@
 //!
 //! No waiter is served during a client pause. The keys are rechecked when it ends.
 
-use super::blocked_clients::{plan_of_waiter, second_key_of};
+use super::blocked_clients::{blocked_command_of, plan_of_blocked, second_key_of};
 use super::due_moves::{hold_until_check_in, may_wake_move};
 use super::in_progress::Work;
 use super::rounds::ReadyKeys;
@@ -155,7 +155,8 @@ impl Shard {
         if checkout.granted {
             return self.serve_turn(io, serving, Some((owner, checkout)));
         }
-        match plan_of_waiter(&self.env, self.data.keyspace(), &self.clients, serving.turn) {
+        let blocked = blocked_command_of(&self.clients, serving.turn.waiter);
+        match blocked.map(|blocked| plan_of_blocked(&self.env, self.data.keyspace(), blocked)) {
             Some(plan) => self.postpone(io, serving, plan),
             // The client is not blocked any more.
             None => serving.return_key_to_owner(&self.env, io, &mut self.transactions.ready_keys),

@@ -9,7 +9,6 @@ use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
 use crate::session::table::ClientTable;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::data::key_changes::ObservedKeys;
@@ -71,7 +70,6 @@ pub(in crate::shard) struct Watcher<'a> {
     data: &'a mut Data,
     transactions: &'a mut Transactions,
     clients: &'a mut ClientTable,
-    client_memory: &'a ClientMemory,
     pauses: &'a Pauses,
     pubsub: &'a mut PubSub,
     tracking: &'a mut Tracking,
@@ -178,7 +176,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &mut self.transactions,
             clients: &mut self.clients,
-            client_memory: &self.client_memory,
             pauses: &self.pauses,
             pubsub: &mut self.pubsub,
             tracking: &mut self.tracking,

@@ -55,12 +55,33 @@ impl Shard {
         if self.sequence_command(io, client, call, args) {
             return Step::Done;
         }
-        let mut plan = Plan::new(&self.env.slots, client.socket);
-        plan.command(self.data.keyspace(), self.env.commands.get(call.id), args, call.database);
         let batch = self.batches.batch_of(client, call, 0, args);
-        let may_block = matches!(self.dispatch.route(call.id), Route::Blocking);
-        self.transactor().start_transaction(io, client, plan, batch, may_block);
+        self.check_out_keys(io, client, batch);
         Step::Done
+    }
+
+    /// Begins the transaction of a batch's only command.
+    fn check_out_keys(&mut self, io: &mut ShardIo, client: &mut Client, batch: Box<Batch>) {
+        let request = &batch.requests[0];
+        let mut plan = Plan::new(&self.env.slots, client.socket);
+        let command = self.env.commands.get(request.command);
+        plan.command(self.data.keyspace(), command, &batch.args(request), request.origin.database.into());
+        let may_block = matches!(self.dispatch.route(request.command), Route::Blocking);
+        self.transactor().start_transaction(io, client, plan, batch, may_block);
+    }
+
+    /// Begins a transaction for a client's dropped command, if it has one that is not in its input.
+    #[cold]
+    pub(in crate::shard) fn retry_transaction(&mut self, io: &mut ShardIo, client: &mut Client) {
+        if self.gates.moving && (client.credit.retry.is_some() || client.is_dropped_reader()) {
+            self.clients.schedule(client.socket);
+        } else if let Some(batch) = client.credit.retry.take() {
+            self.check_out_keys(io, client, batch);
+        } else if let Some(blocked) = client.blocked.as_deref().filter(|blocked| blocked.is_dropped)
+            && client.block.transaction.is_none()
+        {
+            client.block.transaction = Some(self.check_out_for_dropped_reader(io, blocked));
+        }
     }
 
     /// Runs a single cross-shard command once its keys have been locked and borrowed from their owners.
@@ -69,8 +90,16 @@ impl Shard {
         self.metrics.begin_command();
         for request in &batch.requests {
             if let Some(call) = Call::of_request(&self.env.commands, request, true) {
-                let call = Call { blocks: true, ..call };
-                self.execute_blocking(io, client, &call, &batch.args(request));
+                let call = Call { blocks: true, may_wait: self.dispatch.is_repeatable(call.id), ..call };
+                let args = batch.args(request);
+                if let Err(dropped) = self.execute_blocking(io, client, &call, &args) {
+                    return self.client_memory.retry_with_credit(
+                        &self.env,
+                        client,
+                        (request.origin, call.id, &args),
+                        dropped,
+                    );
+                }
             }
         }
         if client.blocked.is_none() && std::mem::take(&mut client.output.muted) {

@@ -2,7 +2,6 @@
 
 use hashbrown::HashSet;
 
-use super::Batches;
 use crate::base::swarm::{rare_path, threshold};
 use crate::commands::Flags;
 use crate::journal::log::LogBlock;
@@ -10,36 +9,17 @@ use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::{Args, Out};
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::batch::{Batch, Request, Response};
-use crate::shard::clients::memory::ClientMemory;
+use crate::session::credit::Dropped;
 use crate::shard::data::eviction::Demand;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::held_back::Queue;
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::{Dispatch, lookahead};
-use crate::shard::scripts::{RemoteScript, first_script_key, is_script};
-use crate::shard::{Env, Message, Notice, Shard, ShardIo, post_notice};
+use crate::shard::scripts::{RemoteCommand, first_script_key, is_script};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
-
-impl Batches {
-    /// Returns the credit that the client of another shard must take before its command runs here, if any.
-    fn credit_for_request(
-        &self,
-        env: &Env,
-        keyspace: &Keyspace,
-        client_memory: &ClientMemory,
-        from: usize,
-        request: &Request,
-        args: &Args<'_>,
-    ) -> Option<usize> {
-        let Request { origin, command, .. } = *request;
-        if origin.has_credit || origin.from_primary || self.unread.contains((from, origin.socket)) {
-            return None;
-        }
-        client_memory.credit_to_run(env, keyspace, command, origin.database.into(), args)
-    }
-}
 
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
@@ -101,10 +81,11 @@ impl Shard {
         from: usize,
         closed: &HashSet<SocketId>,
     ) -> bool {
-        for &socket in closed {
-            self.batches.release_commands_of((from, socket));
-        }
-        let has_any = |shard: &Shard| shard.batches.held_back.clients_of(from).any(|socket| closed.contains(&socket));
+        // A read among them may be dropped, and then holds back the later ones again.
+        let has_any = |shard: &mut Shard| {
+            closed.iter().for_each(|socket| shard.batches.release_commands_of((from, *socket)));
+            shard.batches.held_back.clients_of(from).any(|socket| closed.contains(&socket))
+        };
         while has_any(self)
             && let Some((from, batch)) = self.batches.held_back.take_next(|queue| queue.from == from)
             && self.run_requests(io, from, batch, u64::MAX)
@@ -189,7 +170,10 @@ impl Shard {
         if is_block {
             self.data.begin_block(LogBlock::default());
         }
-        self.run_each(batch, |shard, request, args, out| Some(shard.run_request(io, from, request, args, out)));
+        // Without the order of pipelines, a later command of the client may be waiting for the same lock.
+        let run =
+            if is_block || !self.env.config.shards_pipeline_order { Shard::run_request } else { Shard::run_or_hold };
+        self.run_each(batch, |shard, request, args, out| Some(run(shard, io, from, request, args, out)));
         if is_block {
             let block = self.data.log_mut().leave_block();
             self.data.log_mut().enter_block(block);
@@ -221,27 +205,14 @@ impl Shard {
                 rest.push(request.origin, request.command, args, request.slot);
             } else if is_late {
                 return None;
-            } else if shard.gates.large_replies
-                && let Some(bytes) = shard.batches.credit_for_request(
-                    &shard.env,
-                    shard.data.keyspace(),
-                    &shard.client_memory,
-                    from,
-                    request,
-                    args,
-                )
-            {
-                rare_path!("a remote reply waits for credit");
-                shard.batches.unread.hold_for_credit(from, request, args, user.clone());
-                post_notice(io, from, Notice::NeedsCredit(request.origin.socket, bytes));
             } else if is_script {
                 // A script waits for locks and pauses by itself. Its client has no other command in flight.
-                let script = RemoteScript { from, user: user.as_deref(), request, args };
+                let script = RemoteCommand { from, user: user.as_deref(), request, args };
                 if let Some(response) = shard.run_remote_script(io, &script, out) {
                     return Some(response);
                 }
             } else if !shard.defer_if_needed(from, request, args) {
-                return Some(shard.run_request(io, from, request, args, out));
+                return Some(shard.run_or_hold(io, from, request, args, out));
             }
             Some(Response { end: out.end(), deferred: true, ..Response::default() })
         });
@@ -299,7 +270,7 @@ impl Shard {
         }
     }
 
-    /// Runs one batched command, then the key-change hooks (WATCH, tracking, notifications).
+    /// Runs one batched command that cannot wait for memory.
     #[inline]
     pub(in crate::shard) fn run_request(
         &mut self,
@@ -309,10 +280,63 @@ impl Shard {
         args: &Args<'_>,
         out: &mut Out,
     ) -> Response {
+        self.run_batched(io, from, request, args, out, false)
+    }
+
+    /// Runs one batched command, or holds it back if its reply finds no room.
+    #[inline]
+    fn run_or_hold(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        request: &Request,
+        args: &Args<'_>,
+        out: &mut Out,
+    ) -> Response {
+        self.run_batched(io, from, request, args, out, self.dispatch.is_repeatable(request.command))
+    }
+
+    /// Holds back a dropped command, and its client's later ones, until the client has credit.
+    #[cold]
+    pub(in crate::shard) fn hold_for_credit(
+        &mut self,
+        io: &mut ShardIo,
+        command: RemoteCommand<'_>,
+        Dropped { bytes }: Dropped,
+    ) {
+        rare_path!("a remote reply waits for credit");
+        let RemoteCommand { from, user, request, args } = command;
+        self.batches.unread.hold_for_credit(from, request, args, user.map(Box::from));
+        self.notify(io, from, Notice::NeedsCredit(request.origin.socket, bytes));
+    }
+
+    /// Runs one batched command, then the key-change hooks (WATCH, tracking, notifications).
+    fn run_batched(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        request: &Request,
+        args: &Args<'_>,
+        out: &mut Out,
+        may_wait: bool,
+    ) -> Response {
         let Some(call) = Call::of_request(&self.env.commands, request, false) else {
             unreachable!("only data commands are sent to other shards");
         };
-        let response = self.run_handler(&call, args, out);
+        let call = Call { may_wait: may_wait && !call.applied, ..call };
+        let start = out.end();
+        let mut response = self.run_handler(&call, args, out);
+        if call.is_dropped(&response) {
+            if !request.origin.has_credit {
+                let dropped = Dropped { bytes: response.reply_bytes as usize };
+                self.hold_for_credit(io, RemoteCommand { from, user: None, request, args }, dropped);
+                return Response { end: out.end(), deferred: true, ..Response::default() };
+            }
+            response = self.repeat_handler(&call, args, response, out);
+        }
+        if !call.applied {
+            response.end = out.share_long_reply(start);
+        }
         if !self.data.keyspace().changes.is_empty() {
             self.observed_keys().process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
         }

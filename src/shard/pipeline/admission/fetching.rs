@@ -24,7 +24,6 @@ use crate::resp::Args;
 use crate::resp::parser::Parser;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
-use crate::session::credit::ReplyCredit;
 use crate::session::table::ClientTable;
 use crate::shard::data::fetching::warm_keys;
 use crate::shard::mesh::tasks::ask_task;
@@ -95,7 +94,7 @@ impl Probes {
             return false;
         }
         // A request that has waited for credit has had its fetch before.
-        if client.session.modes.from_primary || client.credit.reply == ReplyCredit::Granted {
+        if client.session.modes.from_primary || client.credit.reply.is_granted() {
             return false;
         }
         let mut has_cold_key = false;

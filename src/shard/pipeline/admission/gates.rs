@@ -2,7 +2,6 @@
 //! branch.
 
 use crate::base::write_waits::WaitReason;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::data::eviction::enforces_maxmemory;
@@ -30,8 +29,6 @@ pub(crate) struct Gates {
     pub full: bool,
     /// A write from another executor waits for room. It concerns no client of this shard, so `any` leaves it out.
     pub lacks_room: bool,
-    /// This shard has recently built a large reply, so reads may need credit.
-    pub large_replies: bool,
     /// The node has an SSD tier, so a command may have to wait for its values.
     pub tier: bool,
     /// Some keys of this shard are locked.
@@ -63,7 +60,6 @@ impl Gates {
             | self.monitors
             | self.paused
             | self.full
-            | self.large_replies
             | self.tier
             | self.guarded
             | self.writers_wait.is_some()
@@ -83,7 +79,6 @@ pub(in crate::shard) struct GateKeeper<'a> {
     pub gates: &'a mut Gates,
     pub data: &'a mut Data,
     pub transactions: &'a Transactions,
-    pub client_memory: &'a ClientMemory,
     pub pauses: &'a Pauses,
     pub tracking: &'a Tracking,
     pub monitors: &'a Monitors,
@@ -99,7 +94,6 @@ macro_rules! gate_keeper {
             gates: &mut $parts.gates,
             data: &mut $parts.data,
             transactions: &$parts.transactions,
-            client_memory: &$parts.client_memory,
             pauses: &$parts.pauses,
             tracking: &$parts.tracking,
             monitors: &$parts.monitors,
@@ -120,7 +114,6 @@ impl GateKeeper<'_> {
             import_mode: self.env.config.import_mode,
             memory_limit: enforces_maxmemory(self.env),
             full: self.gates.full,
-            large_replies: self.client_memory.large_replies.any(),
             tier: tier::get().is_some(),
             locks: !self.transactions.lock_table().is_idle(),
             guarded: self.env.may_refuse_commands() || self.failover.resignation.is_draining(),

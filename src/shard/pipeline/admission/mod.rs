@@ -30,7 +30,7 @@
 //! | a write while the stream has no room | waits | this file |
 //! | a command that may allocate, and has no room yet | waits | `data/eviction/waiting.rs` |
 //! | an edit, block or script whose values may be in the SSD tier | waits | `fetching.rs` |
-//! | a reply that may be large, and has no credit yet | waits | `clients/large_replies.rs` |
+//! | a block or KEYS whose reply may be large, and has no credit yet | waits | `clients/replies.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
 //!
@@ -234,16 +234,6 @@ impl Shard {
             return Step::Wait;
         }
         if self.gates.tier && self.dispatch.probes.waits_for_fetch(&self.env, self.data.keyspace(), client, request) {
-            return Step::Wait;
-        }
-        if self.client_memory.waits_for_credit(
-            &self.env,
-            &self.gates,
-            &self.dispatch,
-            self.data.keyspace(),
-            client,
-            request,
-        ) {
             return Step::Wait;
         }
         let step = self.execute_command(io, client, request);

@@ -22,7 +22,6 @@ use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::session::hold::{Hold, UnloggedWrite};
 use crate::session::table::ClientTable;
-use crate::shard::clients::memory::ClientMemory;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::cluster::{ClusterPart, ScriptSlots};
 use crate::shard::data::Data;
@@ -310,7 +309,6 @@ pub(super) struct ScriptEffects<'a> {
     data: &'a mut Data,
     transactions: &'a mut Transactions,
     clients: &'a mut ClientTable,
-    client_memory: &'a ClientMemory,
     pauses: &'a Pauses,
     pubsub: &'a mut PubSub,
     tracking: &'a mut Tracking,
@@ -421,7 +419,6 @@ impl ScriptEffects<'_> {
             data: self.data,
             transactions: self.transactions,
             clients: self.clients,
-            client_memory: self.client_memory,
             pauses: self.pauses,
             tracking: self.tracking,
             monitors: self.monitors,
@@ -503,7 +500,6 @@ impl Shard {
             data: &mut self.data,
             transactions: &mut self.transactions,
             clients: &mut self.clients,
-            client_memory: &self.client_memory,
             pauses: &self.pauses,
             pubsub: &mut self.pubsub,
             tracking: &mut self.tracking,

@@ -46,9 +46,10 @@ pub(super) const FULL_MEMORY: Scene = Scene {
 
 pub(super) const SHORT_HEADROOM: Scene = Scene {
     name: "short-headroom",
-    plan: |seed| unordered(seed, "MIN_CREDIT_BYTES=4000"),
+    plan: |seed| unordered(seed, "MIN_CREDIT_BYTES=4000 SMALL_REPLY_BYTES=4000"),
     paths: &[
         "a remote reply waits for credit",
+        "a reply is only measured",
         "a reply waits for credit",
         "a request waits in its socket",
         "the oldest waiter gets the pass",
@@ -59,8 +60,11 @@ pub(super) const SHORT_HEADROOM: Scene = Scene {
 
 pub(super) const SHORT_HEADROOM_IN_ORDER: Scene = Scene {
     name: "short-headroom-in-order",
-    plan: |seed| Plan { thresholds: "MIN_CREDIT_BYTES=4000".to_owned(), ..Plan::plain(seed, &[3]) },
-    paths: &["a deferred read waits for credit"],
+    plan: |seed| Plan {
+        thresholds: "MIN_CREDIT_BYTES=4000 SMALL_REPLY_BYTES=4000".to_owned(),
+        ..Plan::plain(seed, &[3])
+    },
+    paths: &["a deferred read waits for credit", "a transaction waits for credit"],
     min_plays: 2,
     play: fill_headroom,
 };
@@ -182,7 +186,9 @@ fn fill_headroom(twins: &mut Twins, rng: &mut Rng) {
     node.cmd("DEBUG SHORT-MEMORY 0 1000000");
     let pipeline = |rng: &mut Rng| {
         let (key, value) = (rng.next(), format!("{:020}", rng.next()).repeat(rng.pick(&[500, 5000])));
-        let reads = format!("LRANGE {key} 0 -1;LLEN {key};LPOP {key};LRANGE {key} 0 -1;MGET{}", " n m".repeat(50));
+        let script = format!("EVAL return{{redis.call('INCR',KEYS[2]),redis.call('LRANGE',KEYS[1],0,-1)}} 2 {key} n");
+        let mget = format!("MSET a {value:.4000} b {value:.4000} c 1;MGET{}", " a b c".repeat(20));
+        let reads = format!("LRANGE {key} 0 -1;LLEN {key};LPOP {key};LRANGE {key} 0 -1;{script};{mget}");
         let lines = format!(
             "SET s {value};RPUSH {key}{};INCR n;{reads};DEL {key};INCR n;GET s",
             format!(" {value:.4000}").repeat(30)
