@@ -14,6 +14,7 @@
 #![allow(dead_code, unused_imports)] // a general harness, of which the tests use a part
 
 pub(crate) mod bloom;
+pub(crate) mod cgroup;
 pub(crate) mod command_docs;
 pub(crate) mod conn;
 pub(crate) mod container;

@@ -4,6 +4,7 @@
 mod acl;
 mod admin;
 mod balancing;
+mod bursts;
 mod check_config;
 mod churn;
 mod client_memory;

@@ -1,0 +1,306 @@
+//! No burst kills a full cache. Many clients send one command that returns or carries much data, to a node in a real
+//! control group, beside a client with small requests.
+//!
+//! The cases cover all pairs of the factors. A fixed sample runs unless `BASALT_FULL_SIZE` is set. `BASALT_BURSTS` keeps
+//! only the cases whose description contains its text. To cover a new command, add a line to [`COMMANDS`].
+
+use std::collections::HashSet;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+
+use crate::common::cgroup::ControlGroup;
+use crate::common::conn::encode;
+use crate::common::{Conn, Rng, Server, info_number, raise_open_files, sized, wait_until};
+
+const MIB: usize = 1 << 20;
+const SAMPLE: usize = 24;
+/// Bounds the duration of a case. It is about what a container holds.
+const MAX_BURST_BYTES: usize = 250 * MIB;
+const ELEMENT_BYTES: usize = 2000;
+/// Longer than the time after which a client that does not read may be closed.
+const SLOW_PHASE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The command that stores the data, if any, and the burst's command.
+///
+/// - A word with `@` is repeated for each element, where `+` separates its arguments.
+/// - `$` is an element, `$$` has the size of them all, and `%` is their number.
+/// - `#` is the client's number, and each client then has a consumer group.
+const COMMANDS: &[(&str, &str)] = &[
+    ("SET k $$", "GET k"),
+    ("SET k $$", "GETRANGE k 1 -1"),
+    ("SET k $$", "DUMP k"),
+    ("MSET k@+$", "MGET k@"),
+    ("MSET {k}@+$", "MGET {k}@"),
+    ("MSET k@$+1", "KEYS k*"),
+    ("HSET k @+$", "HGETALL k"),
+    ("HSET k @+$", "HMGET k @"),
+    ("HSET k @+$", "HSCAN k 0 COUNT 100000"),
+    ("RPUSH k @$", "LRANGE k 0 -1"),
+    ("RPUSH k @$", "SORT k ALPHA"),
+    ("SADD k @$", "SMEMBERS k"),
+    ("SADD k @$", "SUNION k other"),
+    ("SADD k @$", "SRANDMEMBER k %"),
+    ("ZADD k 1+@$", "ZRANGE k 0 -1 WITHSCORES"),
+    ("ZADD k 1+@$", "ZUNION 2 k other"),
+    ("GEOADD k 1+1+@$", "GEORADIUS k 1 1 9 km"),
+    ("XADD k 1 @+$", "XRANGE k - +"),
+    ("XADD k 1 @+$", "XREAD BLOCK 0 STREAMS k 0"),
+    ("XADD k 1 @+$", "XREADGROUP GROUP g# c BLOCK 0 STREAMS k >"),
+    ("", "SET k $$"),
+    ("", "MSET k@+$"),
+    ("HSET k @+$", "HSET k @+$"),
+    ("SADD k @$", "SADD k @$"),
+    ("", "ECHO $$"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Context {
+    Alone,
+    Pipelined,
+    Block,
+    Script,
+    /// The clients block until the data is stored.
+    Woken,
+    /// The data is in the SSD tier.
+    Cold,
+}
+
+const CONTEXTS: [Context; 6] =
+    [Context::Alone, Context::Pipelined, Context::Block, Context::Script, Context::Woken, Context::Cold];
+const SIZES: [usize; 5] = [2000, 110_000, 1_000_000, 6_000_000, 20_000_000];
+const CLIENTS: [usize; 3] = [1, 40, 2000];
+/// The container in MiB, `maxmemory` in percent of it, and the shards. The memory above `maxmemory` limits the shards.
+const NODES: [(usize, usize, usize); 5] = [(256, 75, 1), (256, 75, 4), (512, 75, 1), (512, 75, 4), (512, 50, 16)];
+
+/// The index of each factor: command, context, size, clients, whether they are slow, and node.
+type Choice = [usize; 6];
+const LEVELS: Choice = [COMMANDS.len(), CONTEXTS.len(), SIZES.len(), CLIENTS.len(), 2, NODES.len()];
+
+#[derive(Debug)]
+struct Case {
+    setup: &'static str,
+    command: &'static str,
+    context: Context,
+    bytes: usize,
+    clients: usize,
+    is_slow: bool,
+    node: (usize, usize, usize),
+}
+
+impl Case {
+    /// Returns `None` if the factors do not go together.
+    fn of([command, context, size, clients, pace, node]: Choice) -> Option<Case> {
+        let (setup, command) = COMMANDS[command];
+        let (context, bytes, node) = (CONTEXTS[context], SIZES[size], NODES[node]);
+        let clients = CLIENTS[clients].min(MAX_BURST_BYTES / bytes);
+        let fits_context = match context {
+            Context::Woken => command.contains("BLOCK"),
+            Context::Script => !command.contains("BLOCK"),
+            Context::Cold => !setup.is_empty(),
+            Context::Alone | Context::Pipelined | Context::Block => true,
+        };
+        let case = Case { setup, command, context, bytes, clients, is_slow: pace == 1, node };
+        (fits_context && (bytes < 10 * MIB || node.0 > 256)).then_some(case)
+    }
+
+    fn words(&self, line: &str, client: usize, elements: std::ops::Range<usize>) -> Vec<String> {
+        let count = self.bytes / ELEMENT_BYTES;
+        let fill = |word: &str| match word {
+            "$$" => "v".repeat(self.bytes),
+            _ => word
+                .replace('%', &count.to_string())
+                .replace('#', &client.to_string())
+                .replace('$', &"v".repeat(ELEMENT_BYTES)),
+        };
+        let mut words = Vec::new();
+        for word in line.split(' ') {
+            if word.contains('@') {
+                let parts = |element| word.split('+').map(move |part| part.replace('@', &format!("{element:05}")));
+                words.extend(elements.clone().flat_map(parts).map(|part| fill(&part)));
+            } else {
+                words.push(fill(word));
+            }
+        }
+        words
+    }
+
+    fn store(&self, conn: &mut Conn) {
+        if !self.setup.is_empty() {
+            let reply = conn.argv(&self.words(self.setup, 0, 0..self.bytes / ELEMENT_BYTES));
+            assert!(!reply.is_error(), "{reply:?}");
+        }
+    }
+
+    /// Returns a client's commands.
+    fn commands(&self, client: usize) -> Vec<Vec<String>> {
+        let mut command = self.words(self.command, client, 0..self.bytes / ELEMENT_BYTES);
+        let line = |text: &str| text.split(' ').map(str::to_owned).collect();
+        match self.context {
+            Context::Alone | Context::Woken | Context::Cold => vec![command],
+            Context::Pipelined => vec![line("EXISTS a"), line("EXISTS b"), command, line("SET b 1")],
+            Context::Block => vec![line("MULTI"), command, line("EXEC")],
+            Context::Script => {
+                // Lua cannot unpack more.
+                command.truncate(7001);
+                vec![[line("EVAL return(redis.call(unpack(ARGV))) 1 k"), command].concat()]
+            }
+        }
+    }
+
+    fn start(&self, group: &ControlGroup) -> (Server, Conn) {
+        let (limit_mib, percent, shards) = self.node;
+        let launch = group.launch();
+        let mut args = format!(
+            "--shards {shards} --shards-active {shards} --maxmemory {percent}% --maxmemory-policy volatile-lru"
+        );
+        if self.context == Context::Cold {
+            args += &format!(" --tier-dir {} --tier-size 1gb --tier-collections yes", launch.dir().display());
+        }
+        let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
+        let mut conn = server.conn();
+        conn.set_timeout(TIMEOUT);
+        // The last client is the reference.
+        for client in (0..=self.clients).filter(|_| self.command.contains('#')) {
+            conn.ok(&format!("XGROUP CREATE k g{client} 0 MKSTREAM"));
+        }
+        self.store(&mut conn);
+        let filler = "f".repeat(100_000);
+        for key in 0..limit_mib * MIB / 100 * percent / filler.len() {
+            conn.argv(&["SET", &format!("filler{key}"), &filler, "EX", "9999"]);
+        }
+        (server, conn)
+    }
+
+    /// Returns the size of the replies that a lone client gets, or `None` if the node cannot serve even that one.
+    fn reply_bytes(&self, server: &Server) -> Option<usize> {
+        let mut conn = server.conn();
+        conn.set_timeout(TIMEOUT);
+        conn.ok("SET b 1");
+        let commands = self.commands(self.clients);
+        commands.iter().try_for_each(|command| conn.send(command)).ok()?;
+        commands
+            .iter()
+            .map(|_| conn.read_raw().ok().filter(|(reply, _)| !reply.is_error()).map(|(_, raw)| raw.len()))
+            .sum()
+    }
+
+    /// Sends a request and reads its replies, at first in small steps if the clients are slow.
+    fn exchange(&self, stream: &mut TcpStream, mut request: &[u8], mut left: usize) -> io::Result<()> {
+        let began = Instant::now();
+        let step_bytes = || {
+            let is_slow = self.is_slow && began.elapsed() < SLOW_PHASE;
+            std::thread::sleep(Duration::from_millis(if is_slow { 100 } else { 0 }));
+            if is_slow { 32 << 10 } else { 256 << 10 }
+        };
+        while !request.is_empty() {
+            request = &request[stream.write(&request[..request.len().min(step_bytes())])?..];
+        }
+        let mut buffer = vec![0; left.min(256 << 10)];
+        let mut is_first = true;
+        while left > 0 {
+            let count = stream.read(&mut buffer[..step_bytes().min(left)])?;
+            let head = String::from_utf8_lossy(&buffer[..count.min(200)]);
+            if count == 0 || std::mem::take(&mut is_first) && head.starts_with('-') || head.contains("-OOM") {
+                return Err(io::Error::other(format!("{left} bytes are missing after {head:?}")));
+            }
+            left -= count;
+        }
+        Ok(())
+    }
+
+    fn run(&self, group: &ControlGroup) {
+        let (mut server, mut conn) = self.start(group);
+        let Some(reply_bytes) = self.reply_bytes(&server) else {
+            assert!(server.running(), "one client has killed the node");
+            return assert!(self.bytes > SIZES[2], "one client is not served");
+        };
+        let in_transit = |conn: &mut Conn| info_number(conn, "mem_not_counted_for_evict") as usize;
+        let before = in_transit(&mut conn);
+        if self.context == Context::Woken {
+            conn.ok("DEL k");
+            (0..self.clients).for_each(|client| _ = conn.ok(&format!("XGROUP CREATE k g{client} 0 MKSTREAM")));
+        }
+        let request = |client| self.commands(client).iter().flat_map(|command| encode(command)).collect::<Vec<_>>();
+        let common_request = request(0);
+        let ready = Barrier::new(self.clients + 1);
+        let failures: Vec<io::Error> = std::thread::scope(|scope| {
+            let start = |client| {
+                let mut stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+                stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+                let own_request = self.command.contains('#').then(|| request(client));
+                let (ready, common_request) = (&ready, &common_request);
+                scope.spawn(move || {
+                    ready.wait();
+                    self.exchange(&mut stream, own_request.as_ref().unwrap_or(common_request), reply_bytes)
+                })
+            };
+            let clients: Vec<_> = (0..self.clients).map(start).collect();
+            ready.wait();
+            if self.context == Context::Woken {
+                wait_until("all are blocked", || info_number(&mut conn, "blocked_clients") == self.clients as u64);
+                self.store(&mut conn);
+            }
+            while !clients.iter().all(|client| client.is_finished()) {
+                send_small_requests(&mut conn);
+            }
+            clients.into_iter().filter_map(|client| client.join().unwrap().err()).collect()
+        });
+        assert!(server.running(), "the node was killed");
+        assert!(
+            failures.is_empty() || self.is_slow,
+            "{} clients failed: {}\n{}",
+            failures.len(),
+            failures[0],
+            server.log()
+        );
+        // The small writes make the tier open its write buffers.
+        let tolerated = if self.context == Context::Cold { 4 * MIB } else { MIB };
+        wait_until("the buffers are freed", || in_transit(&mut conn) < before + tolerated);
+    }
+}
+
+fn send_small_requests(conn: &mut Conn) {
+    conn.ok(&format!("SET small {}", "s".repeat(5000)));
+    for line in
+        ["MGET a b c d small", "EVAL return(redis.call('GET','small')) 1 small", "MULTI", "HGETALL none", "EXEC"]
+    {
+        conn.ok(line);
+    }
+    std::thread::sleep(Duration::from_millis(5));
+}
+
+/// Returns cases that cover all possible pairs of factors. Each covers the most new pairs of a few random candidates.
+fn all_pairs() -> Vec<Case> {
+    let pairs_of =
+        |choice: Choice| (0..choice.len()).flat_map(move |a| (0..a).map(move |b| (a, choice[a], b, choice[b])));
+    let mut rng = Rng::new(1);
+    let mut covered = HashSet::new();
+    std::iter::from_fn(|| {
+        let candidates =
+            (0..3000).map(|_| LEVELS.map(|levels| rng.below(levels))).filter(|choice| Case::of(*choice).is_some());
+        let news = |choice: &Choice| pairs_of(*choice).filter(|pair| !covered.contains(pair)).count();
+        let best = candidates.max_by_key(news).filter(|best| news(best) > 0)?;
+        covered.extend(pairs_of(best));
+        Case::of(best)
+    })
+    .collect()
+}
+
+#[test]
+fn every_burst_is_served_and_leaves_no_buffers() {
+    raise_open_files(5000);
+    let wanted = std::env::var("BASALT_BURSTS").unwrap_or_default();
+    let cases = all_pairs().into_iter().filter(|case| format!("{case:?}").contains(&wanted));
+    let mut failed = Vec::new();
+    for case in cases.take(sized(SAMPLE, usize::MAX)) {
+        let Some(group) = ControlGroup::new((case.node.0 * MIB) as u64) else { return };
+        let began = Instant::now();
+        let has_passed = std::panic::catch_unwind(|| case.run(&group)).is_ok();
+        eprintln!("{} after {:.1?}: {case:?}", if has_passed { "passed" } else { "FAILED" }, began.elapsed());
+        failed.extend((!has_passed).then_some(case));
+    }
+    assert!(failed.is_empty(), "{failed:?}");
+}
