@@ -21,7 +21,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::split::Combine;
 use crate::commands::{Command, Flags, Group};
 use crate::resp::{ATTACH_MIN_BYTES, Args, SMALL_REPLY_BYTES};
-use crate::session::batch::{Batch, Origin};
+use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::session::credit::{Dropped, ReplyCredit};
 use crate::shard::Env;
@@ -33,8 +33,10 @@ const UNBOUNDED_CREDIT_BYTES: usize = SMALL_BYTES;
 /// The credit of KEYS, which is rare enough to run alone unless the headroom is large.
 pub(in crate::shard) const KEYS_CREDIT_BYTES: usize = 64 << 20;
 
-/// Returns the credit for a MULTI block: the most that it can copy into its reply, as far as that has a bound.
-pub(in crate::shard) fn credit_for_block(env: &Env, dispatch: &Dispatch, block: &Batch) -> usize {
+/// Returns the credit for a client's MULTI block: the most that it can copy into its reply, as far as that has a bound.
+/// Beyond that, more blocks may run at once for clients whose windows have opened.
+pub(in crate::shard) fn credit_for_block(env: &Env, dispatch: &Dispatch, client: &Client) -> usize {
+    let Some(block) = client.block.queued.as_ref().map(|multi| &multi.batch) else { return 0 };
     let mut values = 0;
     let mut is_unbounded = false;
     for request in &block.requests {
@@ -48,7 +50,9 @@ pub(in crate::shard) fn credit_for_block(env: &Env, dispatch: &Dispatch, block: 
             Some(_) | None => values += block.args(request).len() - 1,
         }
     }
-    values * ATTACH_MIN_BYTES + if is_unbounded { UNBOUNDED_CREDIT_BYTES } else { 0 }
+    let has_had_small_replies = client.output.replies.window.room_after(1) > 0;
+    let unbounded_bytes = if has_had_small_replies { UNBOUNDED_CREDIT_BYTES / 4 } else { UNBOUNDED_CREDIT_BYTES };
+    values * ATTACH_MIN_BYTES + if is_unbounded { unbounded_bytes } else { 0 }
 }
 
 fn is_stream_read(command: &Command) -> bool {

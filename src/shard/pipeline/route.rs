@@ -114,11 +114,7 @@ impl Shard {
             return Some(Step::Queued);
         }
         if id == self.dispatch.exec_id {
-            let credit = client
-                .block
-                .queued
-                .as_ref()
-                .map_or(0, |multi| credit_for_block(&self.env, &self.dispatch, &multi.batch));
+            let credit = credit_for_block(&self.env, &self.dispatch, client);
             if self.client_memory.delays_unrepeatable(&self.env, client, credit) {
                 return Some(Step::Wait);
             } else if self.sequence_block(io, client) {
