@@ -106,7 +106,7 @@ impl Case {
         (fits_context && (bytes < 10 * MIB || node.0 > 256)).then_some(case)
     }
 
-    fn words(&self, line: &str, client: usize, elements: std::ops::Range<usize>) -> Vec<String> {
+    fn words(&self, line: &str, client: usize) -> Vec<String> {
         let count = self.bytes / ELEMENT_BYTES;
         let fill = |word: &str| match word {
             "$$" => "v".repeat(self.bytes),
@@ -119,7 +119,7 @@ impl Case {
         for word in line.split(' ') {
             if word.contains('@') {
                 let parts = |element| word.split('+').map(move |part| part.replace('@', &format!("{element:05}")));
-                words.extend(elements.clone().flat_map(parts).map(|part| fill(&part)));
+                words.extend((0..count).flat_map(parts).map(|part| fill(&part)));
             } else {
                 words.push(fill(word));
             }
@@ -129,14 +129,14 @@ impl Case {
 
     fn store(&self, conn: &mut Conn) {
         if !self.setup.is_empty() {
-            let reply = conn.argv(&self.words(self.setup, 0, 0..self.bytes / ELEMENT_BYTES));
+            let reply = conn.argv(&self.words(self.setup, 0));
             assert!(!reply.is_error(), "{reply:?}");
         }
     }
 
     /// Returns a client's commands.
     fn commands(&self, client: usize) -> Vec<Vec<String>> {
-        let mut command = self.words(self.command, client, 0..self.bytes / ELEMENT_BYTES);
+        let mut command = self.words(self.command, client);
         let line = |text: &str| text.split(' ').map(str::to_owned).collect();
         match self.context {
             Context::Alone | Context::Woken | Context::Cold => vec![command],
