@@ -264,6 +264,20 @@ fn slow_readers_keep_their_connections_and_stalled_ones_make_way() {
 }
 
 #[test]
+fn keys_does_not_wait_for_stalled_readers() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let (server, mut conn) = start(&container, 1, "allkeys-lru");
+    fill(&mut conn, 185);
+    store_items(&mut conn);
+    let mut stalled = [(); 30].map(|()| server.conn());
+    stalled.iter_mut().for_each(|reader| reader.send_raw("LRANGE list 0 -1\n".repeat(8).as_bytes()).unwrap());
+    for _ in 0..10 {
+        std::thread::sleep(Duration::from_millis(100));
+        assert_eq!(conn.ok("KEYS lis?").items().len(), 1);
+    }
+}
+
+#[test]
 fn the_memory_of_a_burst_comes_back_on_many_shards() {
     let server = Server::basalt(&["--shards", "63", "--shards-active", "63"]);
     let mget = store_items(&mut server.conn());

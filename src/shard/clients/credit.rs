@@ -36,8 +36,9 @@ use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Message, Notice, ShardIo, post_notice};
 
-/// A block with no more credit than this reads about a thousand values at most.
-const MAX_SHORT_BLOCK_CREDIT_BYTES: usize = 16 << 20;
+/// The most credit for [`Need::Unrepeatable`] that does not wait for slow readers. It covers a block that reads about a
+/// thousand values. KEYS takes all of it, so that few run at once.
+pub(in crate::shard) const MAX_PROMPT_CREDIT_BYTES: usize = 16 << 20;
 
 /// The purpose of credit.
 #[derive(Clone, Copy)]
@@ -97,7 +98,7 @@ impl Waiter {
             // An unfinished request frees its memory only by finishing.
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
             // Its reply is probably far below its bound, so it does not wait for slow readers.
-            Need::Unrepeatable if self.bytes <= MAX_SHORT_BLOCK_CREDIT_BYTES => !headroom.is_critical(),
+            Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
             Need::Input { .. } | Need::Unrepeatable | Need::Command | Need::InFlight | Need::Remote(_) => {
                 headroom.admits_oldest(self.bytes)
             }

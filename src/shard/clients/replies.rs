@@ -30,8 +30,6 @@ use crate::shard::scripts::is_script;
 
 /// The credit that work holds while it runs, if nothing bounds its reply.
 const UNBOUNDED_CREDIT_BYTES: usize = SMALL_BYTES;
-/// The credit of KEYS, which is rare enough to run alone unless the headroom is large.
-pub(in crate::shard) const KEYS_CREDIT_BYTES: usize = 64 << 20;
 
 /// Returns the credit for a client's MULTI block: the most that it can copy into its reply, as far as that has a bound.
 /// Beyond that, more blocks may run at once for clients whose windows have opened.

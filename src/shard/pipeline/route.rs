@@ -12,8 +12,8 @@ use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::client::Client;
 use crate::session::credit::Dropped;
-use crate::shard::clients::credit::Need;
-use crate::shard::clients::replies::{KEYS_CREDIT_BYTES, credit_for_block};
+use crate::shard::clients::credit::{MAX_PROMPT_CREDIT_BYTES, Need};
+use crate::shard::clients::replies::credit_for_block;
 use crate::shard::limits::OUTBOX_BATCHES;
 use crate::shard::mesh::batches::BatchFill;
 use crate::shard::push::tracking::announce_reads;
@@ -72,7 +72,7 @@ impl Shard {
                 self.execute_data(io, client, &call, args, known)
             }
             Handler::Server(Server::Keys)
-                if self.client_memory.delays_unrepeatable(&self.env, client, KEYS_CREDIT_BYTES) =>
+                if self.client_memory.delays_unrepeatable(&self.env, client, MAX_PROMPT_CREDIT_BYTES) =>
             {
                 Step::Wait
             }
