@@ -34,7 +34,7 @@ pub(crate) fn start(tier: &'static Tier, driver: DriverKind, shards: usize) -> i
             Err(error) => warn!("The tier uses helper threads, because an executor cannot start: {error}"),
         }
     }
-    let serve = move || tier.queue.jobs.iter().for_each(|job| run_blocking(tier, job));
+    let serve = move || tier.queue.jobs.iter().for_each(|job| job.run_blocking(tier));
     (0..HELPERS).try_for_each(|_| spawn_helper(THREAD_NAME, serve).map(drop))
 }
 
@@ -165,22 +165,4 @@ async fn write_extent(tier: &Tier, file: &DmaFile, write: &Write) -> io::Result<
         }
     }
     Ok(())
-}
-
-fn run_blocking(tier: &Tier, job: Job) {
-    thread::sleep(tier.faults.delay());
-    match job {
-        Job::Read(read) => {
-            let result = tier.file.read(read.range());
-            if !tier.file.is_removed() {
-                read.finish(result);
-            }
-        }
-        Job::Write(write) => {
-            let result = tier.file.write(write.position(), write.len(), |blocks| write.copy_to(blocks));
-            if !tier.file.is_removed() {
-                write.finish(result);
-            }
-        }
-    }
 }

@@ -8,7 +8,7 @@ use crossbeam_queue::SegQueue;
 use tracing::{info, warn};
 
 use super::reader::Read;
-use super::{EXTENT_BYTES, opened};
+use super::{EXTENT_BYTES, Tier, opened};
 use crate::base::clock;
 use crate::base::margin::Margin;
 use crate::base::swarm::{rare_path, threshold};
@@ -22,6 +22,27 @@ pub const WRITE_STALL_MS: u64 = 5000;
 pub(crate) enum Job {
     Read(Read),
     Write(Write),
+}
+
+impl Job {
+    /// Runs the job on this thread. Its result is dropped if the file was removed, as a failure would look like damage.
+    pub(crate) fn run_blocking(self, tier: &Tier) {
+        std::thread::sleep(tier.faults.delay());
+        match self {
+            Job::Read(read) => {
+                let result = tier.file.read(read.range());
+                if !tier.file.is_removed() {
+                    read.finish(result);
+                }
+            }
+            Job::Write(write) => {
+                let result = tier.file.write(write.position(), write.len(), |blocks| write.copy_to(blocks));
+                if !tier.file.is_removed() {
+                    write.finish(result);
+                }
+            }
+        }
+    }
 }
 
 /// The unfinished jobs of one kind.
@@ -98,9 +119,10 @@ impl Queue {
         _ = self.sender.send(job);
     }
 
-    pub(super) fn write(&self, extent: u32) {
+    /// Counts a filled extent as unwritten. Returns the job that writes it.
+    pub(super) fn begin_write(&self, extent: u32) -> Job {
         self.writes.begin(clock::steady_ms());
-        self.submit(Job::Write(Write { extent, has_failed: false }));
+        Job::Write(Write { extent, has_failed: false })
     }
 
     /// The periodic work: repeats one failed write, and logs the start and the end of a stall.

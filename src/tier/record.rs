@@ -99,6 +99,8 @@ impl Record {
 pub(crate) struct Packer {
     /// The extent's number, and its bytes so far.
     open: Option<(u32, usize)>,
+    /// Whether this thread writes the filled extents itself, so that they take no more memory.
+    pub bypasses_queue: bool,
 }
 
 impl Packer {
@@ -120,7 +122,8 @@ impl Packer {
         let least_bytes = value.len().min(extent_bytes / MAX_WASTE_DIVISOR) + CHECKSUM_BYTES;
         if let Some((full, _)) = self.open.take_if(|(_, len)| *len + least_bytes > extent_bytes) {
             tier.extents.on_filled();
-            tier.queue.write(full);
+            let write = tier.queue.begin_write(full);
+            if self.bypasses_queue { write.run_blocking(tier) } else { tier.queue.submit(write) }
         }
         let (extent, offset) = self.open.or_else(|| Some((tier.extents.take()?, 0)))?;
         let content = &value[..value.len().min(extent_bytes - offset - CHECKSUM_BYTES)];

@@ -30,11 +30,11 @@ pub(crate) struct Tiering {
     pub has_needed_cold_value: bool,
     /// The value for which the running command has failed, because its read is deferred.
     pub deferred: Option<Stub>,
-    /// The cold bytes that edits have brought into memory in this tick.
+    /// The memory that edits of cold values have taken in this tick.
     pub warmed_bytes: usize,
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,
-    packer: Packer,
+    pub packer: Packer,
     pins: fetching::Pins,
 }
 

@@ -168,7 +168,8 @@ impl KeyView<'_> {
         let entry = space.tables[db].entry_mut(place);
         if let Some(bytes) = cold {
             entry.make_warm(&bytes);
-            space.tiering.warmed_bytes += length_of(entry);
+            // A string that grows gets spare capacity.
+            space.tiering.warmed_bytes += 2 * min_len.max(length_of(entry));
         }
         if space.tiering.is_on {
             space.tiering.spiller.note_value(min_len.max(length_of(entry)));

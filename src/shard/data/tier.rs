@@ -341,8 +341,8 @@ impl Data {
         !self.in_script
     }
 
-    /// Spills as much of what the edits have loaded as the disk takes now. The shard waits for the disk only if the
-    /// container is nearly full, as the edits may read faster than it writes.
+    /// Spills as much of what the edits have loaded as the disk takes now. The edits may read faster than it writes,
+    /// so in a nearly full container the shard writes the rest itself.
     #[cold]
     fn spill_at_once(&mut self) {
         while let Some(tier) =
@@ -351,14 +351,14 @@ impl Data {
             && self.keyspace.tiering.spiller.has_candidates()
             && tier.is_above_limit()
         {
-            if tier.queue.takes_writes() {
-                let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
-                self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
-            } else if tier::is_memory_nearly_full() {
-                std::thread::sleep(TIER_POLL);
-            } else {
+            let is_queue_full = !tier.queue.takes_writes();
+            if is_queue_full && !tier::is_memory_nearly_full() {
                 break;
             }
+            self.keyspace.tiering.packer.bypasses_queue = is_queue_full;
+            let bytes = self.keyspace.spill_some(tier, None, clock::steady_ms());
+            self.keyspace.tiering.packer.bypasses_queue = false;
+            self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
         }
     }
 
