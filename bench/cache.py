@@ -20,6 +20,7 @@ from harness.cache.hits import hits
 from harness.cache.latency import latency
 from harness.cache.look_aside import mixed
 from harness.cache.memory import overhead, resident
+from harness.cache.slow_clients import slow
 from harness.cache.value_types import TYPES, types
 from harness.cache.writes import halving, sizes
 from harness.programs import Program, parse_build, run_script
@@ -71,6 +72,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     burst: dict[str, Option] = {"clients": (positive, "2000"), "size": (positive, "10000"), "rounds": (positive, "12")}
     burst |= {"only": (names, ",".join(BURSTS)), "maxmemory": (str, "75%"), "settle": (float, "5")}
     add(bursts, limits=(numbers, "256,512,2048"), shards=(numbers, "0,1,8,63"), **burst)
+    add(slow, limits=(numbers, "256,512"), shards=(numbers, "0,1,4"), seconds=(positive, "10"))
     replays = add(hits, policies=policies, shards=(numbers, "1,4"))
     replays.add_argument("--no-estimates", action="store_true", help="leave out the replays at other sizes")
     replays.add_argument("traces", metavar="TRACE", nargs="+", type=Path, help="one key per line; may end in .xz")

@@ -97,10 +97,10 @@ LARGE_BURSTS: dict[str, Callable[[Connection, int], list[bytes]]] = {
 BURSTS = ["crowd", *LARGE_BURSTS]
 
 
-def fill(link: Connection, size: int) -> None:
+def fill(link: Connection, size: int, *set_options: str) -> None:
     value, key = os.urandom(size // 2).hex(), 0
     while link.info("stats")["evicted_keys"] == "0":
-        link.send_unanswered(encode("SET", f"old:{key + number}", value) for number in range(1000))
+        link.send_unanswered(encode("SET", f"old:{key + number}", value, *set_options) for number in range(1000))
         key += 1000
 
 
