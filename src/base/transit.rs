@@ -215,6 +215,11 @@ impl Headroom {
             || !self.is_tight() && (self.admits_value(bytes) || bytes > self.with_overdraft())
     }
 
+    /// Returns whether little is in transit beside `bytes`.
+    pub(crate) fn is_held_by(self, bytes: usize) -> bool {
+        self.used_bytes <= bytes + self.bytes / SMALL_SHARE_DIVISOR
+    }
+
     /// Returns whether `bytes` may be reserved now.
     pub(crate) fn grants(self, bytes: usize) -> bool {
         bytes <= self.max_credit(RESERVED_BYTES.load(Relaxed))

@@ -112,6 +112,10 @@ impl ArgStream {
         self.buf.len()
     }
 
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.transit.bytes() + self.large_bytes()
+    }
+
     pub(crate) fn large_bytes(&self) -> usize {
         self.large_args.bytes()
     }

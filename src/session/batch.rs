@@ -123,6 +123,11 @@ impl Batch {
         self.args.copied_bytes() - self.requests.len() * ArgStream::HEADER_BYTES + self.args.large_bytes()
     }
 
+    /// Returns the memory in transit that the requests take.
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.transit.bytes() + self.args.allocated_bytes()
+    }
+
     /// Returns whether the batch belongs to heavy clients, which send long pipelines or slow commands. Their commands
     /// never share a batch with those of other clients.
     #[inline]

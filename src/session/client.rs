@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::time::Instant;
 
-use super::batch::Origin;
+use super::batch::{Batch, Origin};
 use super::credit::Credit;
 use super::hold::{Hold, Withheld};
 use super::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES};
@@ -76,6 +76,15 @@ pub(crate) struct Connection {
 const _: () = assert!(size_of::<Connection>() <= 1280);
 
 impl Connection {
+    /// Returns the memory in transit that the client's unexecuted commands take.
+    pub(crate) fn request_memory_bytes(&self) -> usize {
+        let Connection { input, client } = self;
+        let queued = client.block.queued.as_ref().map(|multi| &*multi.batch);
+        let batches = queued.into_iter().chain(client.credit.retry.as_deref());
+        let input_bytes = input.bytes.allocated_bytes() + input.later.len() + input.parser.allocated_bytes();
+        input_bytes + batches.map(Batch::allocated_bytes).sum::<usize>()
+    }
+
     /// Frees the empty buffers that are kept for the next request.
     pub(crate) fn free_idle_buffers(&mut self) {
         self.client.output.replies.shrink();

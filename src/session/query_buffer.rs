@@ -45,6 +45,10 @@ impl QueryBuffer {
     pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
+
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.transit.bytes()
+    }
 }
 
 impl Deref for QueryBuffer {

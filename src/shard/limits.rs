@@ -112,6 +112,14 @@ pub(crate) const PAUSE_DIVISOR: usize = 4;
 /// The least credit that a request takes. A shard also reads the node's headroom again when its memory in transit has
 /// changed by this much.
 pub const MIN_CREDIT_BYTES: usize = 128 * 1024;
+/// The measured memory for a key that is borrowed or watched, or for a subscribed channel.
+pub const KEY_ENTRY_BYTES: usize = 700;
+/// The measured memory for a key on which a client blocks.
+pub const BLOCKED_KEY_BYTES: usize = 1600;
+/// The measured memory for a key of a script that borrows none.
+pub const SCRIPT_KEY_BYTES: usize = 300;
+/// A command with up to this many arguments needs no credit for its keys.
+pub const FEW_ARGUMENTS: usize = MIN_CREDIT_BYTES / KEY_ENTRY_BYTES;
 /// The interval between two checks of a socket that is not read until its client stalls or headroom is freed.
 pub(crate) const INPUT_POLL: Duration = Duration::from_millis(2);
 /// The longest time that a large value or reply waits for memory.

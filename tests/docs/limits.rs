@@ -160,6 +160,20 @@ fn clients() -> Table {
             "A read or script with a larger reply is undone, waits for credit in the same way, and runs again.",
         )
         .row(
+            "memory per key or channel of a command",
+            format!(
+                "{} bytes; {} if it may block; {} in a script on one shard",
+                shard::KEY_ENTRY_BYTES,
+                shard::BLOCKED_KEY_BYTES,
+                shard::SCRIPT_KEY_BYTES
+            ),
+            format!(
+                "A command with over {} arguments that locks, watches or subscribes waits for credit. It gets OOM if \
+                 the node cannot hold that much.",
+                shard::FEW_ARGUMENTS
+            ),
+        )
+        .row(
             "unfinished requests that wait for credit",
             "a quarter of the headroom",
             format!(

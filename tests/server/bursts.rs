@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,12 @@ const MIB: usize = 1 << 20;
 const SAMPLE: usize = 24;
 /// Bounds the duration of a case. It is about what a container holds.
 const MAX_BURST_BYTES: usize = 250 * MIB;
-const ELEMENT_BYTES: usize = 2000;
+const MAX_BURST_ELEMENTS: usize = 2_000_000;
+/// The most elements of one command.
+const MAX_ELEMENTS: usize = 100_000;
+/// The most elements that one command of the set-up stores.
+const STEP_ELEMENTS: usize = 10_000;
+const LONG_WAIT_WARNING: &str = "has waited for memory";
 /// Longer than the time after which a client that does not read may be closed.
 const SLOW_PHASE: Duration = Duration::from_millis(1500);
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -35,6 +41,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("MSET k@+$", "MGET k@"),
     ("MSET {k}@+$", "MGET {k}@"),
     ("MSET k@$+1", "KEYS k*"),
+    ("", "DEL k@$"),
+    ("", "SUNION k@$"),
     ("HSET k @+$", "HGETALL k"),
     ("HSET k @+$", "HMGET k @"),
     ("HSET k @+$", "HSCAN k 0 COUNT 100000"),
@@ -71,13 +79,15 @@ enum Context {
 const CONTEXTS: [Context; 6] =
     [Context::Alone, Context::Pipelined, Context::Block, Context::Script, Context::Woken, Context::Cold];
 const SIZES: [usize; 5] = [2000, 110_000, 1_000_000, 6_000_000, 20_000_000];
+const ELEMENT_SIZES: [usize; 3] = [2000, 200, 2];
 const CLIENTS: [usize; 3] = [1, 40, 2000];
 /// The container in MiB, `maxmemory` in percent of it, and the shards. The memory above `maxmemory` limits the shards.
 const NODES: [(usize, usize, usize); 5] = [(256, 75, 1), (256, 75, 4), (512, 75, 1), (512, 75, 4), (512, 50, 16)];
 
-/// The index of each factor: command, context, size, clients, whether they are slow, and node.
-type Choice = [usize; 6];
-const LEVELS: Choice = [COMMANDS.len(), CONTEXTS.len(), SIZES.len(), CLIENTS.len(), 2, NODES.len()];
+/// The index of each factor: command, context, size, clients, whether they are slow, node, and element size.
+type Choice = [usize; 7];
+const LEVELS: Choice =
+    [COMMANDS.len(), CONTEXTS.len(), SIZES.len(), CLIENTS.len(), 2, NODES.len(), ELEMENT_SIZES.len()];
 
 #[derive(Debug)]
 struct Case {
@@ -85,6 +95,7 @@ struct Case {
     command: &'static str,
     context: Context,
     bytes: usize,
+    element_bytes: usize,
     clients: usize,
     is_slow: bool,
     node: (usize, usize, usize),
@@ -92,34 +103,43 @@ struct Case {
 
 impl Case {
     /// Returns `None` if the factors do not go together.
-    fn of([command, context, size, clients, pace, node]: Choice) -> Option<Case> {
+    fn of([command, context, size, clients, pace, node, element]: Choice) -> Option<Case> {
         let (setup, command) = COMMANDS[command];
         let (context, bytes, node) = (CONTEXTS[context], SIZES[size], NODES[node]);
-        let clients = CLIENTS[clients].min(MAX_BURST_BYTES / bytes);
+        let element_bytes = ELEMENT_SIZES[element];
+        let elements = bytes / element_bytes;
+        if elements > MAX_ELEMENTS {
+            return None;
+        }
+        let clients = CLIENTS[clients].min(MAX_BURST_BYTES / bytes).min(MAX_BURST_ELEMENTS / elements);
         let fits_context = match context {
             Context::Woken => command.contains("BLOCK"),
             Context::Script => !command.contains("BLOCK"),
             Context::Cold => !setup.is_empty(),
             Context::Alone | Context::Pipelined | Context::Block => true,
         };
-        let case = Case { setup, command, context, bytes, clients, is_slow: pace == 1, node };
+        let case = Case { setup, command, context, bytes, element_bytes, clients, is_slow: pace == 1, node };
         (fits_context && (bytes < 10 * MIB || node.0 > 256)).then_some(case)
     }
 
-    fn words(&self, line: &str, client: usize) -> Vec<String> {
-        let count = self.bytes / ELEMENT_BYTES;
+    fn elements(&self) -> usize {
+        self.bytes / self.element_bytes
+    }
+
+    fn words(&self, line: &str, client: usize, elements: Range<usize>) -> Vec<String> {
+        let count = elements.len();
         let fill = |word: &str| match word {
             "$$" => "v".repeat(self.bytes),
             _ => word
                 .replace('%', &count.to_string())
                 .replace('#', &client.to_string())
-                .replace('$', &"v".repeat(ELEMENT_BYTES)),
+                .replace('$', &"v".repeat(self.element_bytes)),
         };
         let mut words = Vec::new();
         for word in line.split(' ') {
             if word.contains('@') {
                 let parts = |element| word.split('+').map(move |part| part.replace('@', &format!("{element:05}")));
-                words.extend((0..count).flat_map(parts).map(|part| fill(&part)));
+                words.extend(elements.clone().flat_map(parts).map(|part| fill(&part)));
             } else {
                 words.push(fill(word));
             }
@@ -128,15 +148,17 @@ impl Case {
     }
 
     fn store(&self, conn: &mut Conn) {
-        if !self.setup.is_empty() {
-            let reply = conn.argv(&self.words(self.setup, 0));
+        // A stream's elements are the fields of one entry.
+        let step = if self.setup.starts_with("XADD") { MAX_ELEMENTS } else { STEP_ELEMENTS };
+        for first in (0..self.elements()).step_by(step).filter(|_| !self.setup.is_empty()) {
+            let reply = conn.argv(&self.words(self.setup, 0, first..self.elements().min(first + step)));
             assert!(!reply.is_error(), "{reply:?}");
         }
     }
 
     /// Returns a client's commands.
     fn commands(&self, client: usize) -> Vec<Vec<String>> {
-        let mut command = self.words(self.command, client);
+        let mut command = self.words(self.command, client, 0..self.elements());
         let line = |text: &str| text.split(' ').map(str::to_owned).collect();
         match self.context {
             Context::Alone | Context::Woken | Context::Cold => vec![command],
@@ -256,6 +278,7 @@ impl Case {
             failures[0],
             server.log()
         );
+        assert!(self.is_slow || !server.log().contains(LONG_WAIT_WARNING), "the clients have waited for each other");
         // The small writes make the tier open its write buffers.
         let tolerated = if self.context == Context::Cold { 4 * MIB } else { MIB };
         wait_until("the buffers are freed", || in_transit(&mut conn) < before + tolerated);
@@ -303,4 +326,71 @@ fn every_burst_is_served_and_leaves_no_buffers() {
         failed.extend((!has_passed).then_some(case));
     }
     assert!(failed.is_empty(), "{failed:?}");
+}
+
+/// Returns a burst of MGETs of `keys` values each, in the smallest container.
+fn reads_of_many_keys(shards: usize, keys: usize, element_bytes: usize, clients: usize) -> Case {
+    Case {
+        setup: "MSET k@+$",
+        command: "MGET k@",
+        context: Context::Pipelined,
+        bytes: keys * element_bytes,
+        element_bytes,
+        clients,
+        is_slow: false,
+        node: (256, 75, shards),
+    }
+}
+
+#[test]
+fn requests_that_fill_the_headroom_do_not_wait_for_each_other() {
+    for shards in [1, 4] {
+        for (keys, element_bytes, clients) in [(100_000, 2, 12), (20_000, 400, 40)] {
+            let Some(group) = ControlGroup::new(256 << 20) else { return };
+            reads_of_many_keys(shards, keys, element_bytes, clients).run(&group);
+        }
+    }
+}
+
+#[test]
+fn a_command_with_too_many_keys_is_refused() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let (server, mut conn) = reads_of_many_keys(4, 1, 1, 1).start(&group);
+    for (head, tail) in
+        [("BLPOP", "1"), ("WATCH", "k"), ("SUBSCRIBE", "k"), ("SUNION", "k"), ("EVAL return(1) 200000", "k")]
+    {
+        let keys = (0..200_000).map(|key| key.to_string());
+        let command: Vec<String> = head.split(' ').map(str::to_owned).chain(keys).chain([tail.to_owned()]).collect();
+        let reply = format!("{:?}", conn.argv(&command));
+        assert!(reply.contains("OOM"), "{head}: {reply}\n{}", server.log());
+        if head == "SUNION" {
+            conn.ok("MULTI");
+            conn.argv(&command);
+            assert!(format!("{:?}", conn.argv(&["EXEC"])).contains("OOM"));
+        }
+        send_small_requests(&mut conn);
+    }
+}
+
+#[test]
+fn a_block_may_edit_more_cold_data_than_the_container_holds() {
+    const VALUES: usize = 400;
+    const VALUE_BYTES: usize = 900_000;
+    let Some(group) = ControlGroup::new(160 << 20) else { return };
+    let launch = group.launch();
+    let args = format!("--shards 1 --maxmemory 64mb --tier-dir {} --tier-size 2gb", launch.dir().display());
+    let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
+    let mut conn = server.conn();
+    conn.set_timeout(TIMEOUT);
+    let mut rng = Rng::new(1);
+    let value: String = (0..VALUE_BYTES).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
+    for key in 0..VALUES {
+        assert!(!conn.argv(&["SET", &format!("k{key}"), &value]).is_error());
+    }
+    conn.ok("MULTI");
+    (0..VALUES).for_each(|key| _ = conn.ok(&format!("APPEND k{key} x")));
+    conn.ok("EXEC");
+    for key in 0..VALUES {
+        assert_eq!(conn.ok(&format!("STRLEN k{key}")).int(), VALUE_BYTES as i64 + 1);
+    }
 }

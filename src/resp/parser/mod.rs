@@ -252,6 +252,11 @@ impl Parser {
         self.bigs.bytes() + self.large.as_ref().map_or(0, LargeBulk::reserved_bytes) + self.scratch.len()
     }
 
+    /// Returns [`Self::held_bytes`] and the memory for the positions of the arguments.
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.held_bytes() + self.transit.bytes()
+    }
+
     /// Returns the bytes that count against `client-query-buffer-limit`: the unparsed part of `input`, plus the large
     /// bulk string being received. As in Redis, complete arguments do not count, however many there are.
     pub fn unread_bytes(&self, input: &[u8]) -> usize {

@@ -11,6 +11,7 @@
 //! Invariants
 //! - A command that waits for credit holds no lock.
 //! - The holder of the pass for replies needs no further input, so the two holders never wait for each other.
+//! - Waiters do not wait for each other: if their own requests are all that holds the headroom, the oldest goes first.
 //! - A client that stalls loses its pass.
 //! - A client is in the queue at most once for its input, once for a reply, and once per command on another shard.
 //! - The stream from a primary needs no credit.
@@ -18,6 +19,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use tracing::warn;
 
 use super::evicting::is_stalled;
 use super::intake::request_bytes;
@@ -93,7 +96,7 @@ struct Waiter {
 
 impl Waiter {
     /// Returns whether the pass would let the work finish without endangering the node.
-    fn fits(&self, headroom: Headroom, now_ms: u64) -> bool {
+    fn fits(&self, env: &Env, headroom: Headroom) -> bool {
         let fits = match self.need {
             // An unfinished request frees its memory only by finishing.
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
@@ -103,7 +106,11 @@ impl Waiter {
                 headroom.admits_oldest(self.bytes)
             }
         };
-        fits || now_ms.abs_diff(self.since_ms) >= MAX_VALUE_WAIT_MS
+        fits || headroom.is_held_by(env.shared.clients.totals.waiting_bytes.load(Relaxed)) || self.has_timed_out(env)
+    }
+
+    fn has_timed_out(&self, env: &Env) -> bool {
+        env.now.steady_ms.abs_diff(self.since_ms) >= MAX_VALUE_WAIT_MS
     }
 }
 
@@ -177,6 +184,8 @@ pub(super) struct CreditQueue {
     /// Whether unfinished requests hold this shard's part of a quarter of a tight headroom. A request that has outgrown
     /// its first credit then needs the pass. Otherwise all would grow in small steps until none could finish.
     is_crowded: bool,
+    /// The time from which another wait of [`MAX_VALUE_WAIT_MS`] is logged.
+    next_warning_ms: u64,
 }
 
 impl CreditQueue {
@@ -257,8 +266,11 @@ impl CreditQueue {
         io: &mut ShardIo,
     ) {
         let now_ms = env.now.steady_ms;
+        if self.waiters.front().is_some_and(|oldest| oldest.has_timed_out(env)) && now_ms >= self.next_warning_ms {
+            self.next_warning_ms = now_ms + MAX_VALUE_WAIT_MS;
+            warn!("A client has waited for memory for {} s. Leave more above 'maxmemory'.", MAX_VALUE_WAIT_MS / 1000);
+        }
         self.take_pass(env, pass, headroom, clients);
-        self.note_held_bytes(env, headroom, self.waiters.iter().map(|waiter| waiter.need.held_bytes()).sum());
         self.resume_waiters(env, headroom, clients, batches, io);
         self.claim_pass(env, pass, headroom);
         let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
@@ -274,7 +286,7 @@ impl CreditQueue {
 
     /// Renews this shard's claim. Returns its first waiter that fits, if no other shard has an older one.
     fn claim_pass(&mut self, env: &Env, pass: &Pass, headroom: Headroom) -> Option<Waiter> {
-        let first = self.waiters.iter().find(|waiter| waiter.fits(headroom, env.now.steady_ms)).copied();
+        let first = self.waiters.iter().find(|waiter| waiter.fits(env, headroom)).copied();
         let claim = first.map_or(0, |first| !(first.since_ms << u16::BITS | env.id as u64));
         if claim != self.claim {
             _ = pass.claim.compare_exchange(self.claim, 0, Relaxed, Relaxed);
@@ -427,13 +439,27 @@ impl ClientMemory {
     ) {
         if self.has_credit_work() {
             self.refresh_headroom(env.now.steady_ms);
+            self.count_waiting_bytes(env, clients);
             let totals = &env.shared.clients.totals;
             for (queue, pass) in [(&mut self.requests, &totals.request_pass), (&mut self.replies, &totals.reply_pass)] {
                 queue.review_pass(env, pass, self.headroom, clients, io, gates.paused);
                 queue.serve(env, pass, self.headroom, clients, batches, io);
             }
+            if !self.has_credit_work() {
+                self.count_waiting_bytes(env, clients);
+            }
             // No event reports the memory that other shards free.
             io.wake_within(INPUT_POLL);
         }
+    }
+
+    /// Publishes the memory that the requests of this shard's waiters hold.
+    #[cold]
+    fn count_waiting_bytes(&mut self, env: &Env, clients: &mut ClientTable) {
+        let waiters = self.requests.waiters.iter().chain(&self.replies.waiters);
+        let bytes = waiters.filter_map(|waiter| Some(clients.get_mut(waiter.socket)?.request_memory_bytes())).sum();
+        let before = std::mem::replace(&mut self.waiting_bytes, bytes);
+        env.shared.clients.totals.waiting_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        self.requests.note_held_bytes(env, self.headroom, bytes);
     }
 }

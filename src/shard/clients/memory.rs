@@ -33,6 +33,8 @@ pub(crate) struct ClientTotals {
     pub(super) is_evicting: AtomicBool,
     /// The size of the largest value that waits for headroom on that shard.
     pub wanted_bytes: AtomicUsize,
+    /// The memory that the requests of clients hold while these wait for credit.
+    pub(super) waiting_bytes: AtomicUsize,
     pub(super) request_pass: Pass,
     pub(super) reply_pass: Pass,
 }
@@ -93,6 +95,8 @@ pub(in crate::shard) struct ClientMemory {
     pub(super) logs_writes: bool,
     pub(super) requests: CreditQueue,
     pub(super) replies: CreditQueue,
+    /// This shard's part of [`ClientTotals::waiting_bytes`].
+    pub(super) waiting_bytes: usize,
     /// This shard's share of the room for replies, by the latest reading and the number of active shards.
     share_bytes: usize,
     active_shards: usize,

@@ -77,6 +77,9 @@ impl Shard {
                 Step::Wait
             }
             Handler::Server(server) => {
+                if let Some(step) = self.admit_entries(io, client, id, args) {
+                    return step;
+                }
                 self.execute_server(io, client, id, server, args);
                 Step::Done
             }
@@ -114,7 +117,9 @@ impl Shard {
             return Some(Step::Queued);
         }
         if id == self.dispatch.exec_id {
+            let entry_bytes = self.entry_bytes_of_block(client);
             let credit = credit_for_block(&self.env, &self.dispatch, client);
+            let credit = credit.max(entry_bytes.min(MAX_PROMPT_CREDIT_BYTES));
             if self.client_memory.delays_unrepeatable(&self.env, client, credit) {
                 return Some(Step::Wait);
             } else if self.sequence_block(io, client) {
@@ -122,6 +127,7 @@ impl Shard {
             } else if !client.output.replies.is_empty() {
                 return Some(Step::after_earlier_commands(client));
             }
+            return self.refuse_entries(io, client, id, entry_bytes);
         }
         None
     }
@@ -172,6 +178,9 @@ impl Shard {
             KeyLocation::Elsewhere => self.sort_across_shards(client, call.id, args),
             KeyLocation::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
             KeyLocation::Blocks => {
+                if let Some(step) = self.admit_entries(io, client, call.id, args) {
+                    return step;
+                }
                 let call = Call { blocks: true, ..*call };
                 outcome = self.execute_blocking(io, client, &call, args);
             }

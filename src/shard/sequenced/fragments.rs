@@ -14,6 +14,7 @@ use crate::keyspace::KeyHash;
 use crate::resp::{Args, Mark};
 use crate::session::hold::Hold;
 use crate::shard::limits::FRAGMENTS_PER_STEP;
+use crate::shard::limits::{FEW_ARGUMENTS, KEY_ENTRY_BYTES};
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
@@ -226,9 +227,14 @@ impl Shard {
         let Output { replies, pieces, .. } = output;
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let mut changed = false;
+        // Small parts of many units can fill the headroom too, so the size counts from the start of the output. But a
+        // command with many keys has credit for them, and its transaction would take more than a reply within that.
+        let mut droppable_after = Mark::default();
+        if args.len() > FEW_ARGUMENTS {
+            droppable_after.bytes = replies.end().bytes + fragments.len() * KEY_ENTRY_BYTES / 2;
+        }
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
-            // Small parts of many units can fill the headroom too.
-            let out = out.droppable_after(call.may_wait.then(Mark::default));
+            let out = out.droppable_after(call.may_wait.then_some(droppable_after));
             changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
                 for (fragment, hash) in fragments.iter().zip(hashes) {
                     let Role::SplitKey(argument) = fragment.role else { unreachable!("the command was split") };

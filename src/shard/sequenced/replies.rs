@@ -19,7 +19,7 @@ use crate::session::credit::Dropped;
 use crate::session::table::ClientTable;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::data::Data;
-use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
+use crate::shard::limits::{KEY_ENTRY_BYTES, LONG_SLICE_NS, SLICE_NS};
 use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::pipeline::metrics::Metrics;
@@ -163,8 +163,10 @@ impl Responder<'_> {
         });
         if is_dropped {
             // A transaction measures the reply without a copy of the values.
-            let command = (unit.origin, bundle.entries[unit.commands.start].id, &bundle.args(unit.commands.start));
-            return self.client_memory.retry_with_credit(self.env, client, command, Dropped { bytes: 0 });
+            let args = bundle.args(unit.commands.start);
+            let command = (unit.origin, bundle.entries[unit.commands.start].id, &args);
+            let dropped = Dropped { bytes: args.len() * KEY_ENTRY_BYTES };
+            return self.client_memory.retry_with_credit(self.env, client, command, dropped);
         }
         if is_wanted {
             joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);

@@ -2,13 +2,15 @@
 //! keys from other shards, or runs on another shard, which returns the reply in a batch.
 
 use crate::base::swarm::rare_path;
+use crate::commands::Error;
 use crate::keyspace::Keyspace;
 use crate::observe::stats::Counters;
 use crate::resp::{Args, Mark};
 use crate::session::batch::Batch;
-use crate::session::client::{Client, PauseReason};
+use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::shard::pipeline::Step;
 use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::admission::many_keys::has_room_for_entries;
 use crate::shard::pipeline::call::Call;
 use crate::shard::transactions::{Locks, Waiter};
 use crate::shard::{Env, Route, Shard, ShardIo};
@@ -52,8 +54,13 @@ impl Shard {
         if !client.output.replies.is_empty() {
             return Step::after_earlier_commands(client);
         }
-        if self.sequence_command(io, client, call, args) {
+        let entry_bytes = self.entry_bytes(call.id, args);
+        if self.delays_entries(client, entry_bytes) {
+            return Step::Wait;
+        } else if self.sequence_command(io, client, call, args) {
             return Step::Done;
+        } else if let Some(step) = self.refuse_entries(io, client, call.id, entry_bytes) {
+            return step;
         }
         let batch = self.batches.batch_of(client, call, 0, args);
         self.check_out_keys(io, client, batch);
@@ -76,7 +83,13 @@ impl Shard {
         if self.gates.moving && (client.credit.retry.is_some() || client.is_dropped_reader()) {
             self.clients.schedule(client.socket);
         } else if let Some(batch) = client.credit.retry.take() {
-            self.check_out_keys(io, client, batch);
+            let request = &batch.requests[0];
+            if has_room_for_entries(client, self.entry_bytes(request.command, &batch.args(request))) {
+                return self.check_out_keys(io, client, batch);
+            }
+            let start = client.reply_start();
+            self.reject(io, client, request.command, &Error::OutOfMemory);
+            self.end_checked_out_command(client, start);
         } else if let Some(blocked) = client.blocked.as_deref().filter(|blocked| blocked.is_dropped)
             && client.block.transaction.is_none()
         {
@@ -102,6 +115,10 @@ impl Shard {
                 }
             }
         }
+        self.end_checked_out_command(client, start);
+    }
+
+    fn end_checked_out_command(&mut self, client: &mut Client, start: ReplyStart) {
         if client.blocked.is_none() && std::mem::take(&mut client.output.muted) {
             client.drop_reply(start);
         }

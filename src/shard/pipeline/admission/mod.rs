@@ -31,6 +31,7 @@
 //! | a command that may allocate, and has no room yet | waits | `data/eviction/waiting.rs` |
 //! | an edit, block or script whose values may be in the SSD tier | waits | `fetching.rs` |
 //! | a block or KEYS whose reply may be large, and has no credit yet | waits | `clients/replies.rs` |
+//! | very many keys or channels, which have no credit yet or do not fit | waits, OOM | `many_keys.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
 //!
@@ -54,6 +55,7 @@
 pub(in crate::shard) mod acl;
 pub(super) mod fetching;
 mod gates;
+pub(in crate::shard) mod many_keys;
 pub(crate) mod node_state;
 pub(crate) mod redirect;
 
