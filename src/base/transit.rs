@@ -217,7 +217,7 @@ impl Headroom {
 
     /// Returns whether little is in transit beside `bytes`.
     pub(crate) fn is_held_by(self, bytes: usize) -> bool {
-        self.used_bytes <= bytes + self.bytes / SMALL_SHARE_DIVISOR
+        self.used_bytes.saturating_sub(bytes) <= (self.bytes + bytes) / SMALL_SHARE_DIVISOR
     }
 
     /// Returns whether `bytes` may be reserved now.

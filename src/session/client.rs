@@ -324,7 +324,13 @@ pub(crate) struct Output {
 impl Output {
     /// Frees the large buffer that a suppressed reply has left. No send would take it.
     fn free_unused_buffer(&mut self) {
-        if self.ready.is_empty() && self.ready.buf.capacity() > KEEP_BUFFER_BYTES {
+        if self.ready.buf.capacity() > KEEP_BUFFER_BYTES {
+            self.free_empty_buffer();
+        }
+    }
+
+    pub(crate) fn free_empty_buffer(&mut self) {
+        if self.ready.is_empty() {
             self.ready = Out::default();
         }
     }

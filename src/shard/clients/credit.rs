@@ -50,6 +50,8 @@ pub(in crate::shard) enum Need {
     Input { held_bytes: usize, allowed_bytes: usize, value_bytes: usize },
     /// To begin the client's next command, which cannot be repeated and has a reply of unknown size.
     Unrepeatable,
+    /// The entries for the keys of its next command (`admission/many_keys.rs`).
+    Entries,
     /// The reply to its next command.
     Command,
     /// The reply to its next deferred read, or to the command that will begin its transaction anew.
@@ -80,7 +82,7 @@ impl Need {
     /// Returns whether `bytes` are granted without the pass.
     fn is_free(self, headroom: Headroom, bytes: usize) -> bool {
         match self {
-            Need::Input { .. } | Need::Unrepeatable => headroom.grants(bytes),
+            Need::Input { .. } | Need::Unrepeatable | Need::Entries => headroom.grants(bytes),
             Need::Command | Need::InFlight | Need::Remote(_) => bytes <= headroom.room_for_reply(),
         }
     }
@@ -102,9 +104,7 @@ impl Waiter {
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
             // Its reply is probably far below its bound, so it does not wait for slow readers.
             Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
-            Need::Input { .. } | Need::Unrepeatable | Need::Command | Need::InFlight | Need::Remote(_) => {
-                headroom.admits_oldest(self.bytes)
-            }
+            _ => headroom.admits_oldest(self.bytes),
         };
         fits || headroom.is_held_by(env.shared.clients.totals.waiting_bytes.load(Relaxed)) || self.has_timed_out(env)
     }
@@ -350,7 +350,7 @@ fn resume(env: &Env, clients: &mut ClientTable, client: &mut Client, need: Need)
             client.credit.awaits_input = false;
             clients.schedule(client.socket);
         }
-        Need::Unrepeatable | Need::Command => {
+        Need::Unrepeatable | Need::Entries | Need::Command => {
             client.credit.reply = ReplyCredit::Granted;
             clients.resume(&env.commands, client, PauseReason::MEMORY);
         }
@@ -389,7 +389,7 @@ impl ClientMemory {
     fn queue_for(&mut self, need: Need) -> &mut CreditQueue {
         match need {
             Need::Input { .. } => &mut self.requests,
-            Need::Unrepeatable | Need::Command | Need::InFlight | Need::Remote(_) => &mut self.replies,
+            Need::Unrepeatable | Need::Entries | Need::Command | Need::InFlight | Need::Remote(_) => &mut self.replies,
         }
     }
 

@@ -78,15 +78,21 @@ impl ClientMemory {
         self.take_credit(env, client, need, bytes)
     }
 
-    /// Returns whether a command that cannot be repeated must wait for `bytes` of credit, and pauses its client if so.
+    /// Returns whether a command must wait for `bytes` of credit before it begins, and pauses its client if so.
     #[inline]
-    pub(in crate::shard) fn delays_unrepeatable(&mut self, env: &Env, client: &mut Client, bytes: usize) -> bool {
+    pub(in crate::shard) fn delays_command(
+        &mut self,
+        env: &Env,
+        client: &mut Client,
+        need: Need,
+        bytes: usize,
+    ) -> bool {
         let pipelined = client.output.replies.len() + 1;
         let waits = self.needs_credit(bytes, env.shared.client_count() * pipelined)
             && !client.session.modes.from_primary
-            && !self.has_reply_credit(env, client, Need::Unrepeatable, bytes);
+            && !self.has_reply_credit(env, client, need, bytes);
         if waits {
-            self.pause_for_credit(env, client, Need::Unrepeatable, bytes);
+            self.pause_for_credit(env, client, need, bytes);
         }
         waits
     }
@@ -121,6 +127,7 @@ impl ClientMemory {
         }
         rare_path!("a reply waits for credit");
         client.paused_by.add(PauseReason::MEMORY);
+        client.output.free_empty_buffer();
         self.await_credit(env, client.socket, need, bytes);
     }
 
@@ -143,6 +150,7 @@ impl ClientMemory {
     /// Queues a client for the credit of a command that has left its input.
     pub(in crate::shard) fn await_credit_in_flight(&mut self, env: &Env, client: &mut Client, dropped: Dropped) {
         client.credit.reply = ReplyCredit::Awaited;
+        client.output.free_empty_buffer();
         self.await_credit(env, client.socket, Need::InFlight, dropped.bytes);
     }
 }

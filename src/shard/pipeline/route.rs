@@ -72,7 +72,12 @@ impl Shard {
                 self.execute_data(io, client, &call, args, known)
             }
             Handler::Server(Server::Keys)
-                if self.client_memory.delays_unrepeatable(&self.env, client, MAX_PROMPT_CREDIT_BYTES) =>
+                if self.client_memory.delays_command(
+                    &self.env,
+                    client,
+                    Need::Unrepeatable,
+                    MAX_PROMPT_CREDIT_BYTES,
+                ) =>
             {
                 Step::Wait
             }
@@ -118,9 +123,9 @@ impl Shard {
         }
         if id == self.dispatch.exec_id {
             let entry_bytes = self.entry_bytes_of_block(client);
-            let credit = credit_for_block(&self.env, &self.dispatch, client);
-            let credit = credit.max(entry_bytes.min(MAX_PROMPT_CREDIT_BYTES));
-            if self.client_memory.delays_unrepeatable(&self.env, client, credit) {
+            let reply_bytes = credit_for_block(&self.env, &self.dispatch, client);
+            let need = if entry_bytes > reply_bytes { Need::Entries } else { Need::Unrepeatable };
+            if self.client_memory.delays_command(&self.env, client, need, entry_bytes.max(reply_bytes)) {
                 return Some(Step::Wait);
             } else if self.sequence_block(io, client) {
                 return Some(Step::Done);

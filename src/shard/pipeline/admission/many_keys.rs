@@ -6,7 +6,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler, Server, keys};
 use crate::resp::Args;
 use crate::session::client::Client;
-use crate::shard::clients::credit::MAX_PROMPT_CREDIT_BYTES;
+use crate::shard::clients::credit::Need;
 use crate::shard::limits::{BLOCKED_KEY_BYTES, FEW_ARGUMENTS, KEY_ENTRY_BYTES, SCRIPT_KEY_BYTES};
 use crate::shard::pipeline::Step;
 use crate::shard::scripts::is_script;
@@ -49,7 +49,7 @@ impl Shard {
     /// Returns whether a command must wait for the credit for entries of `bytes`, and pauses its client if so.
     #[inline]
     pub(in crate::shard) fn delays_entries(&mut self, client: &mut Client, bytes: usize) -> bool {
-        self.client_memory.delays_unrepeatable(&self.env, client, bytes.min(MAX_PROMPT_CREDIT_BYTES))
+        self.client_memory.delays_command(&self.env, client, Need::Entries, bytes)
     }
 
     /// Refuses a command whose entries of `bytes` do not fit. Returns `None` if it may run.
