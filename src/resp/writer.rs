@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 
+use super::args::Args;
 use super::attachment::{Attachment, RandomDraws};
 use super::double::DoubleText;
 use super::output::{Mark, Out, SMALL_REPLY_BYTES};
@@ -205,6 +206,16 @@ impl<'a> Writer<'a> {
         !drops
     }
 
+    /// Drops the reply before it begins, if it may be dropped and its command has no room for a temporary copy of
+    /// `bytes`. Returns whether it did. Otherwise every shard could make such a copy only to measure the reply.
+    pub(crate) fn drops_for_copy(&mut self, bytes: usize) -> bool {
+        let drops = !self.may_take(self.out.buf.len().saturating_add(bytes));
+        if drops {
+            self.out.count_dropped(bytes);
+        }
+        drops
+    }
+
     #[cold]
     fn omit_bulk(&mut self, len: usize) {
         let digits = len.checked_ilog10().unwrap_or(0) as usize + 1;
@@ -241,6 +252,14 @@ impl<'a> Writer<'a> {
         self.header(b'$', bytes.len() as i64);
         self.out.attach(bytes.clone());
         self.out.buf.extend_from_slice(b"\r\n");
+    }
+
+    /// Writes argument `index` as a bulk string. A large one is not copied.
+    pub(crate) fn bulk_arg(&mut self, args: &Args<'_>, index: usize) {
+        match args.separate(index) {
+            Some(large) => self.bulk_shared(&transit::share(large.len(), large.clone())),
+            None => self.bulk(args.get(index)),
+        }
     }
 
     /// Writes a bulk string that was built for this reply. A large one is not copied again.

@@ -129,6 +129,14 @@ impl<'a> Members<'a> {
         }
     }
 
+    fn heap_bytes(self) -> usize {
+        match self {
+            Members::Plain(set) => set.heap_bytes(),
+            Members::Sorted(ZsetRef::Compact(run)) => run.len(),
+            Members::Sorted(ZsetRef::Full(set)) => set.heap_bytes(),
+        }
+    }
+
     /// Returns the score of a member. Members of plain sets have a score of 1.
     fn score(self, name: &[u8]) -> Option<f64> {
         match self {
@@ -161,6 +169,7 @@ impl<'a> Members<'a> {
 struct Source<'a> {
     key: &'a [u8],
     len: usize,
+    heap_bytes: usize,
     weight: f64,
     /// Whether the key is a set with expiring members.
     has_expiries: bool,
@@ -192,6 +201,16 @@ impl<'a> Request<'a> {
             at += request.parse_option(args, at, form)?;
         }
         Ok(request)
+    }
+
+    /// Returns the size of the sources that [`combine`] copies.
+    fn copied_bytes(&self, operation: Operation) -> usize {
+        let sources = self.sources.iter();
+        match operation {
+            Operation::Union => sources.map(|source| source.heap_bytes).sum(),
+            Operation::Inter => sources.min_by_key(|source| source.len).map_or(0, |source| source.heap_bytes),
+            Operation::Diff => self.sources.first().map_or(0, |source| source.heap_bytes),
+        }
     }
 
     /// Parses the option at `at`. Returns the number of arguments it consumes.
@@ -228,7 +247,8 @@ fn sources<'a>(ctx: &mut Ctx<'_>, args: &Args<'a>, keys: Range<usize>) -> Result
     for key in keys.map(|at| args.get(at)) {
         let members = if ctx.keys.touch(key) { members(ctx, key)? } else { None };
         let has_expiries = matches!(members, Some(Members::Plain(set)) if set.has_expiries());
-        sources.push(Source { key, len: members.map_or(0, Members::len), weight: 1.0, has_expiries });
+        let heap_bytes = members.map_or(0, Members::heap_bytes);
+        sources.push(Source { key, len: members.map_or(0, Members::len), heap_bytes, weight: 1.0, has_expiries });
     }
     Ok(sources)
 }
@@ -357,6 +377,7 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
                 propagate_result(ctx, args.get(1), &result);
             }
         }
+        ResultUsage::Reply if ctx.out.drops_for_copy(request.copied_bytes(form.operation)) => {}
         ResultUsage::Reply => {
             let with_scores = request.with_scores;
             let result = combine(ctx, request, form.operation)?;

@@ -120,7 +120,7 @@ impl Shard {
                 session::ping(client, args, out)
             }),
             Server::Echo => self.answer(client, id, args, |_, client, out| {
-                Writer::new(out, client.session.proto).bulk(args.get(1));
+                Writer::new(out, client.session.proto).bulk_arg(args, 1);
                 Ok(())
             }),
             Server::Auth if super::migration::is_internal_login(args) => self.internal_login(io, client, id, args),

@@ -32,7 +32,7 @@ pub(super) fn ping(client: &Client, args: &Args<'_>, out: &mut Out) -> Outcome {
     }
     match args.len() {
         1 => writer.simple("PONG"),
-        2 => writer.bulk(args.get(1)),
+        2 => writer.bulk_arg(args, 1),
         _ => return Err(Error::arity("ping")),
     }
     Ok(())
