@@ -215,9 +215,12 @@ impl Headroom {
             || !self.is_tight() && (self.admits_value(bytes) || bytes > self.with_overdraft())
     }
 
-    /// Returns whether little is in transit beside `bytes`.
-    pub(crate) fn is_held_by(self, bytes: usize) -> bool {
-        self.used_bytes.saturating_sub(bytes) <= (self.bytes + bytes) / SMALL_SHARE_DIVISOR
+    /// Returns whether the oldest waiter may take `bytes` because waiting frees too little: the requests of the waiters
+    /// hold most of the memory in transit. If that would leave no reserve, they must hold nearly all.
+    pub(crate) fn admits_beside_waiters(self, bytes: usize, waiting_bytes: usize) -> bool {
+        let other_bytes = self.used_bytes.saturating_sub(waiting_bytes);
+        other_bytes <= waiting_bytes && self.admits_value(bytes)
+            || other_bytes <= (self.bytes + waiting_bytes) / SMALL_SHARE_DIVISOR
     }
 
     /// Returns whether `bytes` may be reserved now.

@@ -82,7 +82,7 @@ impl Connection {
         let queued = client.block.queued.as_ref().map(|multi| &*multi.batch);
         let batches = queued.into_iter().chain(client.credit.retry.as_deref());
         let input_bytes = input.bytes.allocated_bytes() + input.later.len() + input.parser.allocated_bytes();
-        input_bytes + batches.map(Batch::allocated_bytes).sum::<usize>()
+        input_bytes + client.output.replies.awaited_bytes() + batches.map(Batch::allocated_bytes).sum::<usize>()
     }
 
     /// Frees the empty buffers that are kept for the next request.

@@ -344,8 +344,11 @@ fn reads_of_many_keys(shards: usize, keys: usize, element_bytes: usize, clients:
 
 #[test]
 fn requests_that_fill_the_headroom_do_not_wait_for_each_other() {
+    raise_open_files(5000);
     for shards in [1, 4] {
-        for (keys, element_bytes, clients) in [(100_000, 2, 12), (20_000, 400, 40), (4000, 400, 500)] {
+        for (keys, element_bytes, clients) in
+            [(100_000, 2, 12), (20_000, 400, 40), (4000, 400, 500), (1000, 1000, 1500)]
+        {
             let Some(group) = ControlGroup::new(256 << 20) else { return };
             reads_of_many_keys(shards, keys, element_bytes, clients).run(&group);
         }

@@ -11,7 +11,7 @@
 //! Invariants
 //! - A command that waits for credit holds no lock.
 //! - The holder of the pass for replies needs no further input, so the two holders never wait for each other.
-//! - Waiters do not wait for each other: if their own requests are all that holds the headroom, the oldest goes first.
+//! - Waiters do not wait for each other: if their own requests hold the headroom, the oldest goes first.
 //! - A client that stalls loses its pass.
 //! - A client is in the queue at most once for its input, once for a reply, and once per command on another shard.
 //! - The stream from a primary needs no credit.
@@ -106,7 +106,8 @@ impl Waiter {
             Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
             _ => headroom.admits_oldest(self.bytes),
         };
-        fits || headroom.is_held_by(env.shared.clients.totals.waiting_bytes.load(Relaxed)) || self.has_timed_out(env)
+        let waiting_bytes = env.shared.clients.totals.waiting_bytes.load(Relaxed);
+        fits || headroom.admits_beside_waiters(self.bytes, waiting_bytes) || self.has_timed_out(env)
     }
 
     fn has_timed_out(&self, env: &Env) -> bool {

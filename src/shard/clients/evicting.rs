@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::intake::request_bytes;
 use super::memory::{ClientMemory, input_bytes, total_bytes};
 use crate::base::memory;
+use crate::base::transit::Headroom;
 use crate::observe::stats::Counters;
 use crate::pubsub::Registry;
 use crate::runtime::{Core, ExecutorId, SocketId, unsent_bytes};
@@ -180,7 +181,9 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
         let survey = move |shard: &mut Shard, io: &mut ShardIo| {
             survey_clients(&shard.env, &mut shard.clients, shard.pubsub.registry(), io, excess)
         };
-        let chosen = choose(excess, on_each(&core, &live, survey).await);
+        let mut chosen = choose(excess, on_each(&core, &live, survey).await);
+        // The shortage may have been the peak of one command, which has ended meanwhile.
+        chosen.retain(|client| !client.is_active || Headroom::now().is_fatal());
         if !chosen.is_empty() {
             let close = move |shard: &mut Shard, io: &mut ShardIo| {
                 let here = shard.env.id;

@@ -1,7 +1,7 @@
 //! Admits a command with very many keys or channels. Its entries in the tables of locks, watchers or subscribers take
 //! far more memory than its request. It holds credit for them while it runs, and gets OOM if they cannot fit at all.
 
-use crate::base::transit::{self, SMALL_BYTES};
+use crate::base::transit::{self, SMALL_BYTES, Work};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler, Server, keys};
 use crate::resp::Args;
@@ -14,7 +14,9 @@ use crate::shard::{Route, Shard, ShardIo};
 
 /// Returns whether the node has memory for a client's entries of `bytes`.
 pub(in crate::shard) fn has_room_for_entries(client: &Client, bytes: usize) -> bool {
-    bytes <= SMALL_BYTES || client.session.modes.from_primary || transit::may_allocate(bytes)
+    // The command has credit, so it need not leave a reserve for others.
+    let work = Work { bytes, transit_bytes: 0, overhead_bytes: 0 };
+    bytes <= SMALL_BYTES || client.session.modes.from_primary || transit::may_allocate_for(work)
 }
 
 impl Shard {
