@@ -5,8 +5,7 @@
 
 use super::Error;
 use super::options::int;
-use super::scratch::with_scratch;
-use crate::resp::{Args, Writer, write_bulk};
+use crate::resp::{Args, Writer};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
 
@@ -75,36 +74,31 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// Collects the elements of a reply.
-pub(crate) struct ScanResults<'a> {
-    bytes: &'a mut Vec<u8>,
+/// Writes and counts the elements of a reply.
+pub(crate) struct ScanResults<'a, 'w> {
+    out: &'a mut Writer<'w>,
     count: usize,
-    /// The room that was left under the reply size limit when collection began, in bytes. The element that crosses the
-    /// limit is still added, and later elements are dropped.
-    max_bytes: usize,
 }
 
-impl ScanResults<'_> {
+impl ScanResults<'_, '_> {
     /// Adds a member, field, value or score to the reply.
     #[inline]
     pub(crate) fn push(&mut self, text: &[u8]) {
-        if self.bytes.len() > self.max_bytes {
-            return;
-        }
         self.count += 1;
-        write_bulk(self.bytes, text);
+        self.out.bulk(text);
     }
 }
 
 /// Replies with the cursor that `step` returns and the elements that it pushed.
-pub(crate) fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_>) -> u64) {
-    with_scratch(|bytes| {
-        let mut found = ScanResults { bytes, count: 0, max_bytes: out.room().unwrap_or(0) };
-        let next = step(&mut found);
+pub(crate) fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_, '_>) -> u64) {
+    let start = out.mark();
+    let mut found = ScanResults { out, count: 0 };
+    let next = step(&mut found);
+    let count = found.count;
+    out.insert(start, |out| {
         out.array(2);
         out.bulk(itoa::Buffer::new().format(next).as_bytes());
-        out.array(found.count);
-        out.raw(found.bytes);
+        out.array(count);
     });
 }
 
@@ -171,7 +165,7 @@ mod tests {
         let mut writer = Writer::new(&mut out, Proto::Resp2).with_limit(1000);
         reply(&mut writer, |found| {
             (0..10_000).for_each(|_| found.push(b"abc"));
-            assert!(found.bytes.len() < 1010, "{} bytes", found.bytes.len());
+            assert!(found.out.room().is_none());
             0
         });
         assert!(writer.room().is_none() && out.len() < 1050, "{} bytes", out.len());

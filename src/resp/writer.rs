@@ -91,11 +91,13 @@ pub struct Writer<'a> {
     max_bytes: usize,
     /// The length of `out.buf` from which the reply may be dropped, or `usize::MAX` if it cannot be built again.
     droppable_from: usize,
+    /// The number of shards that build parts of the reply at the same time, and share the room for it.
+    parts: u16,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Out, proto: Proto) -> Writer<'a> {
-        Writer { out, proto, max_bytes: usize::MAX, droppable_from: usize::MAX }
+        Writer { out, proto, max_bytes: usize::MAX, droppable_from: usize::MAX, parts: 1 }
     }
 
     /// Limits the reply: strings are omitted once `out` exceeds `max_bytes`. The reply is then incomplete and must not
@@ -111,6 +113,12 @@ impl<'a> Writer<'a> {
     pub(crate) fn droppable_after(self, start: Option<Mark>) -> Writer<'a> {
         let droppable_from = start.map_or(usize::MAX, |start| start.bytes + threshold!(SMALL_REPLY_BYTES));
         Writer { droppable_from, ..self }
+    }
+
+    /// Makes a droppable reply take only its share of the room, as one of `parts` parts.
+    #[inline(always)]
+    pub(crate) fn one_of(self, parts: usize) -> Writer<'a> {
+        Writer { parts: parts as u16, ..self }
     }
 
     /// Returns the number of bytes left before the limit of [`Self::with_limit`], or `None` once the limit is exceeded.
@@ -198,22 +206,12 @@ impl<'a> Writer<'a> {
 
     /// Returns whether the reply may take memory to reach `end`. If not, the output is incomplete.
     fn may_take(&mut self, end: usize) -> bool {
-        let drops = end > self.droppable_from && end > Headroom::now().room_for_reply();
+        let drops = end > self.droppable_from && end > Headroom::now().room_for_reply() / usize::from(self.parts);
         if drops {
             rare_path!("a reply is only measured");
             self.out.omit_rest();
         }
         !drops
-    }
-
-    /// Drops the reply before it begins, if it may be dropped and its command has no room for a temporary copy of
-    /// `bytes`. Returns whether it did. Otherwise every shard could make such a copy only to measure the reply.
-    pub(crate) fn drops_for_copy(&mut self, bytes: usize) -> bool {
-        let drops = !self.may_take(self.out.buf.len().saturating_add(bytes));
-        if drops {
-            self.out.count_dropped(bytes);
-        }
-        drops
     }
 
     #[cold]

@@ -155,9 +155,7 @@ pub(crate) fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let existing = existing_sets(&mut ctx.keys, args, 1, args.len() - 1)?;
     let sets = sets_at(&ctx.keys, &existing);
     if sets.len() > MAX_PROBED_SETS {
-        if !ctx.out.drops_for_copy(sets.iter().map(|set| set.heap_bytes()).sum()) {
-            write_all(&mut ctx.out, &union(&sets, &ctx.encodings.set));
-        }
+        write_all(&mut ctx.out, &union(&sets, &ctx.encodings.set));
         return Ok(());
     }
     ctx.out.set_counted(|out| {
@@ -292,9 +290,7 @@ impl<'k> Difference<'k> {
 pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1, args.len() - 1)?;
     if difference.should_subtract_from_copy() {
-        if !ctx.out.drops_for_copy(difference.from.heap_bytes()) {
-            write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
-        }
+        write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
         return Ok(());
     }
     ctx.out.set_counted(|out| {

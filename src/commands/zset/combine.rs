@@ -5,12 +5,13 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::member_list::{Index, MemberList, propagate_result, store};
+use super::combined::{self, Combined, Indexed};
+use super::member_list::{MemberList, propagate_result, store};
 use super::{ReplyShape, write_name};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{CollectionRef, Held, KeyView, Kind, ValueRef};
-use crate::resp::Args;
+use crate::resp::{Args, Writer};
 use crate::types::Object;
 use crate::types::numbers::parse_f64;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
@@ -129,14 +130,6 @@ impl<'a> Members<'a> {
         }
     }
 
-    fn heap_bytes(self) -> usize {
-        match self {
-            Members::Plain(set) => set.heap_bytes(),
-            Members::Sorted(ZsetRef::Compact(run)) => run.len(),
-            Members::Sorted(ZsetRef::Full(set)) => set.heap_bytes(),
-        }
-    }
-
     /// Returns the score of a member. Members of plain sets have a score of 1.
     fn score(self, name: &[u8]) -> Option<f64> {
         match self {
@@ -169,10 +162,16 @@ impl<'a> Members<'a> {
 struct Source<'a> {
     key: &'a [u8],
     len: usize,
-    heap_bytes: usize,
     weight: f64,
     /// Whether the key is a set with expiring members.
     has_expiries: bool,
+}
+
+impl Source<'_> {
+    /// Returns the members, or `None` if there are none.
+    fn members<'k>(&self, keys: &'k KeyView<'_>) -> Option<Members<'k>> {
+        if self.len == 0 { None } else { Members::found(keys, self.key) }
+    }
 }
 
 /// The parsed arguments of a command.
@@ -201,16 +200,6 @@ impl<'a> Request<'a> {
             at += request.parse_option(args, at, form)?;
         }
         Ok(request)
-    }
-
-    /// Returns the size of the sources that [`combine`] copies.
-    fn copied_bytes(&self, operation: Operation) -> usize {
-        let sources = self.sources.iter();
-        match operation {
-            Operation::Union => sources.map(|source| source.heap_bytes).sum(),
-            Operation::Inter => sources.min_by_key(|source| source.len).map_or(0, |source| source.heap_bytes),
-            Operation::Diff => self.sources.first().map_or(0, |source| source.heap_bytes),
-        }
     }
 
     /// Parses the option at `at`. Returns the number of arguments it consumes.
@@ -247,8 +236,7 @@ fn sources<'a>(ctx: &mut Ctx<'_>, args: &Args<'a>, keys: Range<usize>) -> Result
     for key in keys.map(|at| args.get(at)) {
         let members = if ctx.keys.touch(key) { members(ctx, key)? } else { None };
         let has_expiries = matches!(members, Some(Members::Plain(set)) if set.has_expiries());
-        let heap_bytes = members.map_or(0, Members::heap_bytes);
-        sources.push(Source { key, len: members.map_or(0, Members::len), heap_bytes, weight: 1.0, has_expiries });
+        sources.push(Source { key, len: members.map_or(0, Members::len), weight: 1.0, has_expiries });
     }
     Ok(sources)
 }
@@ -260,64 +248,59 @@ fn members<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<Option<Members<'k>>, 
 }
 
 /// Computes the result, in sorted set order.
-fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) -> Result<MemberList, Error> {
+fn combine<'k>(keys: &'k KeyView<'_>, mut request: Request<'_>, operation: Operation) -> Combined<'k> {
     if operation != Operation::Diff {
         request.sources.sort_by_key(|source| source.len);
     }
     let mut result = match operation {
-        Operation::Union => union(ctx, &request),
-        Operation::Inter => inter(ctx, &request),
-        Operation::Diff => diff(ctx, &request),
-    }?;
-    result.sort();
-    Ok(result)
+        Operation::Union => union(keys, &request),
+        Operation::Inter => inter(keys, &request),
+        Operation::Diff => diff(keys, &request),
+    };
+    combined::sort(&mut result);
+    result
 }
 
 /// Returns the elements of one source, with its weight applied.
-fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>, aggregate: Aggregate) -> Result<MemberList, Error> {
-    let mut all = MemberList::default();
-    if let Some(members) = members(ctx, source.key)? {
-        members.for_each(|name, score| all.push(name, number_or_zero(aggregate.weighted(source, score))));
+fn collect<'k>(keys: &'k KeyView<'_>, source: &Source<'_>, aggregate: Aggregate) -> Combined<'k> {
+    let mut all = Vec::with_capacity(source.len);
+    if let Some(members) = source.members(keys) {
+        members.for_each(|name, score| all.push((name, number_or_zero(aggregate.weighted(source, score)))));
     }
-    Ok(all)
+    all
 }
 
-fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
-    let mut sources = request.sources.iter().filter(|source| source.len > 0);
+fn union<'k>(keys: &'k KeyView<'_>, request: &Request<'_>) -> Combined<'k> {
     let aggregate = request.aggregate;
     if let Some(last) = request.sources.last()
-        && sources.clone().count() == 1
+        && request.sources.iter().filter(|source| source.len > 0).count() == 1
     {
-        return collect(ctx, last, aggregate);
+        return collect(keys, last, aggregate);
     }
     // Room for the two largest sources is at most twice what the result needs.
-    let expected = request.sources.iter().rev().take(2).map(|source| source.len).sum();
-    let (mut all, mut index) = (MemberList::default(), Index::with_capacity(expected));
-    sources.try_for_each(|source| {
-        if let Some(members) = members(ctx, source.key)? {
-            members.for_each(|name, score| {
-                index.merge(&mut all, name, number_or_zero(aggregate.weighted(source, score)), |a, b| {
-                    aggregate.of(a, b)
-                });
-            });
-        }
-        Ok::<_, Error>(())
-    })?;
-    Ok(all)
+    let mut all = Indexed::with_capacity(request.sources.iter().rev().take(2).map(|source| source.len).sum());
+    for source in &request.sources {
+        let Some(members) = source.members(keys) else { continue };
+        members.for_each(|name, score| {
+            all.merge(name, number_or_zero(aggregate.weighted(source, score)), |a, b| aggregate.of(a, b))
+        });
+    }
+    all.into_members()
 }
 
-fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
-    let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
-    if first.len == 0 {
-        return Ok(MemberList::default());
-    }
-    let mut all = collect(ctx, first, request.aggregate)?;
+fn inter<'k>(keys: &'k KeyView<'_>, request: &Request<'_>) -> Combined<'k> {
+    let Some((first, others)) = request.sources.split_first() else { return Vec::new() };
+    let aggregate = request.aggregate;
+    let mut all = collect(keys, first, aggregate);
     for source in others {
-        let Some(members) = members(ctx, source.key)? else { return Ok(MemberList::default()) };
-        let aggregate = request.aggregate;
-        all.retain(|name, score| Some(aggregate.of(score, aggregate.weighted(source, members.score(name)?))));
+        let Some(members) = source.members(keys) else { return Vec::new() };
+        all.retain_mut(|(name, score)| {
+            let Some(other) = members.score(name.text(&mut [0; _])) else { return false };
+            *score = aggregate.of(*score, aggregate.weighted(source, other));
+            true
+        });
     }
-    Ok(all)
+    all
 }
 
 /// Counts the intersection up to the limit, without collecting it. With LIMIT 1, even large sets are only scanned up to
@@ -326,7 +309,7 @@ fn count_intersection(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     if request.sources.iter().any(|source| source.len == 0) {
         return 0;
     }
-    let mut sets: Vec<_> = request.sources.iter().filter_map(|source| Members::found(keys, source.key)).collect();
+    let mut sets: Vec<_> = request.sources.iter().filter_map(|source| source.members(keys)).collect();
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return 0 };
     let mut count = 0;
@@ -341,25 +324,25 @@ fn count_intersection(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
 
 /// Takes time proportional to the total size of the sources: a large one gets its own pass over the result, and the
 /// small ones share a pass.
-fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
-    let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
+fn diff<'k>(keys: &'k KeyView<'_>, request: &Request<'_>) -> Combined<'k> {
+    let Some((first, others)) = request.sources.split_first() else { return Vec::new() };
     if others.iter().any(|source| source.key == first.key) {
-        return Ok(MemberList::default());
+        return Vec::new();
     }
-    let mut all = collect(ctx, first, request.aggregate)?;
-    let (mut pooled, mut index) = (MemberList::default(), Index::with_capacity(0));
+    let mut all = collect(keys, first, request.aggregate);
+    let mut pooled = Indexed::with_capacity(0);
     for source in others {
-        let Some(members) = members(ctx, source.key)? else { continue };
+        let Some(members) = source.members(keys) else { continue };
         if others.len() > 1 && source.len * POOLING_COST < all.len() {
-            members.for_each(|name, score| index.merge(&mut pooled, name, score, |kept, _| kept));
+            members.for_each(|name, score| pooled.merge(name, score, |kept, _| kept));
         } else {
-            all.retain(|name, score| members.score(name).is_none().then_some(score));
+            all.retain(|(name, _)| members.score(name.text(&mut [0; _])).is_none());
         }
     }
-    if pooled.len() > 0 {
-        all.retain(|name, score| (!index.contains(&pooled, name)).then_some(score));
+    if !pooled.is_empty() {
+        all.retain(|(name, _)| !pooled.contains(*name));
     }
-    Ok(all)
+    all
 }
 
 fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
@@ -371,28 +354,27 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
             // Only Redis 8.8 has COUNT, and a replica still sees expired members that are not yet removed.
             let logs_result =
                 request.aggregate == Aggregate::Count || request.sources.iter().any(|source| source.has_expiries);
-            let result = combine(ctx, request, form.operation)?;
+            let mut result = MemberList::default();
+            combine(&ctx.keys, request, form.operation).into_iter().for_each(|(name, score)| result.push(name, score));
             store(ctx, args.get(1), &result, form.name, 1)?;
             if logs_result {
                 propagate_result(ctx, args.get(1), &result);
             }
         }
-        ResultUsage::Reply if ctx.out.drops_for_copy(request.copied_bytes(form.operation)) => {}
         ResultUsage::Reply => {
             let with_scores = request.with_scores;
-            let result = combine(ctx, request, form.operation)?;
-            reply(ctx, &result, with_scores);
+            reply(&mut ctx.out, &combine(&ctx.keys, request, form.operation), with_scores);
         }
     }
     Ok(())
 }
 
-fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
-    let shape = ReplyShape::with_scores(with_scores, ctx.out.proto());
-    shape.begin(&mut ctx.out, result.len());
-    result.iter().for_each(|(name, score)| match shape {
-        ReplyShape::Names => write_name(&mut ctx.out, Item::Str(name)),
-        ReplyShape::Flat | ReplyShape::Nested => shape.write(&mut ctx.out, Item::Str(name), score),
+fn reply(out: &mut Writer<'_>, result: &Combined<'_>, with_scores: bool) {
+    let shape = ReplyShape::with_scores(with_scores, out.proto());
+    shape.begin(out, result.len());
+    result.iter().for_each(|&(name, score)| match shape {
+        ReplyShape::Names => write_name(out, name),
+        ReplyShape::Flat | ReplyShape::Nested => shape.write(out, name, score),
     });
 }
 

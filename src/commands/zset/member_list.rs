@@ -1,13 +1,10 @@
 //! A temporary collection of members and scores, used to build a reply or a stored result.
 
-use hashbrown::HashTable;
-
 use crate::commands::room::Room;
 use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Outcome};
 use crate::keyspace::Kind;
 use crate::resp::DoubleText;
-use crate::types::dict::hash;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::zset::{Scored, Zset, compact};
 
@@ -22,7 +19,7 @@ struct Entry {
 /// A list of distinct members and their scores, in the order chosen by the caller.
 #[derive(Debug, Default)]
 pub(crate) struct MemberList {
-    /// The concatenated bytes of all members, including those that [`MemberList::retain`] has removed.
+    /// The concatenated bytes of all members.
     names: Vec<u8>,
     entries: Vec<Entry>,
 }
@@ -47,60 +44,12 @@ impl MemberList {
         self.entries.iter().map(|entry| (self.name(entry), entry.score))
     }
 
-    /// Replaces each score with the result of `change`, and drops the members for which it returns `None`.
-    pub(crate) fn retain(&mut self, mut change: impl FnMut(&[u8], f64) -> Option<f64>) {
-        let names = &self.names;
-        self.entries.retain_mut(|entry| {
-            let changed = change(&names[entry.start..entry.start + entry.len], entry.score);
-            entry.score = changed.unwrap_or(entry.score);
-            changed.is_some()
-        });
-    }
-
     /// Sorts the members by score, then by name. A stable sort merges the sorted runs that the sources leave.
     pub(crate) fn sort(&mut self) {
         let names = &self.names;
         let name = |entry: &Entry| &names[entry.start..entry.start + entry.len];
         // Adding zero turns -0 into 0, so that both sort as equal.
         self.entries.sort_by(|a, b| (a.score + 0.0).total_cmp(&(b.score + 0.0)).then_with(|| name(a).cmp(name(b))));
-    }
-}
-
-/// A hash index from member name to position in a [`MemberList`].
-pub(super) struct Index {
-    places: HashTable<u32>,
-}
-
-impl Index {
-    pub(super) fn with_capacity(members: usize) -> Index {
-        Index { places: HashTable::with_capacity(members) }
-    }
-
-    pub(super) fn contains(&self, all: &MemberList, name: &[u8]) -> bool {
-        self.places.find(hash(name), |place| all.name(&all.entries[*place as usize]) == name).is_some()
-    }
-
-    /// Adds a member or, if it exists, combines the two scores with `aggregate`.
-    pub(super) fn merge(
-        &mut self,
-        all: &mut MemberList,
-        name: Item<'_>,
-        score: f64,
-        aggregate: impl FnOnce(f64, f64) -> f64,
-    ) {
-        let mut room = [0; MAX_INTEGER_TEXT];
-        let text = name.text(&mut room);
-        let hashed = hash(text);
-        let hash_of = |all: &MemberList, place: u32| hash(all.name(&all.entries[place as usize]));
-        let found = self.places.find(hashed, |place| all.name(&all.entries[*place as usize]) == text).copied();
-        if let Some(place) = found {
-            let entry = &mut all.entries[place as usize];
-            entry.score = aggregate(entry.score, score);
-            return;
-        }
-        let Ok(place) = u32::try_from(all.entries.len()) else { panic!("a union of more than 2^32 members") };
-        all.push(name, score);
-        self.places.insert_unique(hashed, place, |place| hash_of(all, *place));
     }
 }
 

@@ -10,13 +10,14 @@
 //! - `pop`: the commands that remove and return elements, including the blocking ones
 //! - `range`: ZRANGE and its variants, ZRANGESTORE
 //! - `bounds`: parsing of range bounds
-//! - `combine`: unions, intersections, differences
+//! - `combine`, `combined`: unions, intersections and differences, and their results
 //! - `member_list`: temporary member lists, and storing them as a sorted set
 //! - `random_scan`: ZRANDMEMBER and ZSCAN
 
 mod add;
 mod bounds;
 mod combine;
+mod combined;
 mod member_list;
 mod pop;
 mod random_scan;

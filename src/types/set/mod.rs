@@ -129,13 +129,6 @@ impl<'a> SetRef<'a> {
         if is_live(set.earliest_expiry(), now_ms) { Self::Full(set) } else { Self::Live(set, now_ms) }
     }
 
-    pub(crate) fn heap_bytes(self) -> usize {
-        match self {
-            Self::Compact(bytes) => bytes.len(),
-            Self::Full(set) | Self::Live(set, _) => set.heap_bytes(),
-        }
-    }
-
     /// Returns whether any member has an expiry.
     pub(crate) fn has_expiries(self) -> bool {
         matches!(self, Self::Full(set) | Self::Live(set, _) if set.expiries.is_some())
