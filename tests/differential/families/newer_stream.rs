@@ -142,7 +142,10 @@ fn xreadgroup(g: &mut Gen, block: &str) -> String {
 fn special(g: &mut Gen) -> Step {
     if g.rng.chance(3) {
         let script = "local r=redis.call('XREADGROUP','GROUP','g','lua','CLAIM',0,'STREAMS',KEYS[1],'>') return r";
-        let guarded = format!("if not redis.pcall('XPENDING',KEYS[1],'g')[1] then return 0 end {script}");
+        // Any other error is a refusal by the node, which the client must see.
+        let guard = "local p=redis.pcall('XPENDING',KEYS[1],'g') if p.err then return \
+            (p.err:find('^NOGROUP') or p.err:find('^WRONGTYPE')) and 0 or p end";
+        let guarded = format!("{guard} {script}");
         return Step::Command(vec![b"EVAL".into(), guarded.into(), b"1".into(), key(g).into()], TIMELESS);
     }
     let read = xreadgroup(g, "BLOCK 0");
