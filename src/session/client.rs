@@ -85,13 +85,11 @@ impl Connection {
         input_bytes + client.output.replies.awaited_bytes() + batches.map(Batch::allocated_bytes).sum::<usize>()
     }
 
-    /// Frees the empty buffers that are kept for the next request.
+    /// Frees the spare capacity that is kept for the next request.
     pub(crate) fn free_idle_buffers(&mut self) {
         self.client.output.replies.shrink();
         self.client.output.free_unused_buffer();
-        if self.input.bytes.is_empty() {
-            self.input.bytes.free();
-        }
+        self.input.bytes.shrink();
     }
 }
 

@@ -37,6 +37,15 @@ impl QueryBuffer {
         }
     }
 
+    /// Gives up the capacity if little of it is in use. A pipeline's next command would keep that of a long one.
+    pub(crate) fn shrink(&mut self) {
+        if self.len() < self.capacity() / 4 {
+            let mut rest = QueryBuffer::default();
+            rest.append(self);
+            *self = rest;
+        }
+    }
+
     /// Drops the content and the allocation.
     pub(crate) fn free(&mut self) {
         *self = QueryBuffer::default();

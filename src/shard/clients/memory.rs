@@ -199,7 +199,7 @@ impl ClientMemory {
         self.headroom.is_tight()
     }
 
-    /// Frees a client's empty buffers once a quarter of the headroom is in use. Thousands of them would take the rest.
+    /// Frees a client's spare capacity once a quarter of the headroom is in use. That of many clients would take the rest.
     #[inline]
     pub(super) fn trim(&self, connection: &mut Connection) {
         if self.headroom.used_bytes > self.headroom.half() / 2 {
