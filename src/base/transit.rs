@@ -304,6 +304,11 @@ pub(crate) fn may_allocate_for(work: Work) -> bool {
     (work.bytes <= SMALL_BYTES || has_room_for(work)) && !swarm::refuses_memory()
 }
 
+/// Returns whether many small allocations of `bytes` fit beside the data, whatever is in transit at the moment.
+pub(crate) fn fits_beside_data(bytes: usize) -> bool {
+    memory::data_bytes() + margin::FIXED_BYTES / 2 + bytes <= Margin::now().limit / 100 * MAX_RESIDENT_PERCENT
+}
+
 /// Returns whether a reply may allocate `bytes`. Many replies of moderate size can exhaust the memory together, so
 /// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {

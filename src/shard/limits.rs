@@ -118,6 +118,8 @@ pub const KEY_ENTRY_BYTES: usize = 700;
 pub const BLOCKED_KEY_BYTES: usize = 1600;
 /// The measured memory for a key of a script that borrows none.
 pub const SCRIPT_KEY_BYTES: usize = 300;
+/// The measured memory for a key of a split command, or for a further mention of a key.
+pub const SPLIT_KEY_BYTES: usize = 130;
 /// A command with up to this many arguments needs no credit for its keys.
 pub const FEW_ARGUMENTS: usize = MIN_CREDIT_BYTES / KEY_ENTRY_BYTES;
 /// The interval between two checks of a socket that is not read until its client stalls or headroom is freed.

@@ -162,10 +162,11 @@ fn clients() -> Table {
         .row(
             "memory per key or channel of a command",
             format!(
-                "{} bytes; {} if it may block; {} in a script on one shard",
+                "{} bytes; {} if it may block; {} in a script on one shard; {} in `MSET`, `DEL` or `EXISTS`",
                 shard::KEY_ENTRY_BYTES,
                 shard::BLOCKED_KEY_BYTES,
-                shard::SCRIPT_KEY_BYTES
+                shard::SCRIPT_KEY_BYTES,
+                shard::SPLIT_KEY_BYTES
             ),
             format!(
                 "A command with over {} arguments that locks, watches or subscribes waits for credit. It gets OOM if \

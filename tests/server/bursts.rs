@@ -68,6 +68,8 @@ const COMMANDS: &[(&str, &str)] = &[
 enum Context {
     Alone,
     Pipelined,
+    /// The command is sent twice, so that the second begins in the buffer of the first.
+    Repeated,
     Block,
     Script,
     /// The clients block until the data is stored.
@@ -76,8 +78,15 @@ enum Context {
     Cold,
 }
 
-const CONTEXTS: [Context; 6] =
-    [Context::Alone, Context::Pipelined, Context::Block, Context::Script, Context::Woken, Context::Cold];
+const CONTEXTS: [Context; 7] = [
+    Context::Alone,
+    Context::Pipelined,
+    Context::Repeated,
+    Context::Block,
+    Context::Script,
+    Context::Woken,
+    Context::Cold,
+];
 const SIZES: [usize; 5] = [2000, 110_000, 1_000_000, 6_000_000, 20_000_000];
 const ELEMENT_SIZES: [usize; 3] = [2000, 200, 2];
 const CLIENTS: [usize; 3] = [1, 40, 2000];
@@ -116,6 +125,7 @@ impl Case {
             Context::Woken => command.contains("BLOCK"),
             Context::Script => !command.contains("BLOCK"),
             Context::Cold => !setup.is_empty(),
+            Context::Repeated => !command.contains("GROUP"),
             Context::Alone | Context::Pipelined | Context::Block => true,
         };
         let case = Case { setup, command, context, bytes, element_bytes, clients, is_slow: pace == 1, node };
@@ -163,6 +173,7 @@ impl Case {
         match self.context {
             Context::Alone | Context::Woken | Context::Cold => vec![command],
             Context::Pipelined => vec![line("EXISTS a"), line("EXISTS b"), command, line("SET b 1")],
+            Context::Repeated => vec![command.clone(), command],
             Context::Block => vec![line("MULTI"), command, line("EXEC")],
             Context::Script => {
                 // Lua cannot unpack more.
@@ -347,12 +358,18 @@ fn requests_that_fill_the_headroom_do_not_wait_for_each_other() {
     raise_open_files(5000);
     for shards in [1, 4] {
         for (keys, element_bytes, clients) in
-            [(100_000, 2, 12), (20_000, 400, 40), (4000, 400, 500), (1000, 1000, 1500)]
+            [(100_000, 2, 12), (20_000, 400, 40), (4000, 400, 500), (1000, 1000, 1500), (1000, 2000, 200)]
         {
             let Some(group) = ControlGroup::new(256 << 20) else { return };
             reads_of_many_keys(shards, keys, element_bytes, clients).run(&group);
         }
     }
+}
+
+#[test]
+fn a_pipeline_does_not_keep_the_buffer_of_a_long_command() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    Case { command: "MSET k@+$", context: Context::Repeated, ..reads_of_many_keys(4, 5000, 100, 100) }.run(&group);
 }
 
 #[test]
@@ -373,6 +390,15 @@ fn a_command_with_too_many_keys_is_refused() {
         }
         send_small_requests(&mut conn);
     }
+}
+
+#[test]
+fn repeated_keys_and_members_count_once() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let case = Case { setup: "ZADD k 1+@$", ..reads_of_many_keys(4, 10_000, 200, 1) };
+    let (_server, mut conn) = case.start(&group);
+    conn.ok(&format!("ZUNION 70{}", " k".repeat(70)));
+    conn.ok(&format!("SUNION{}", " a b c d".repeat(25_000)));
 }
 
 #[test]

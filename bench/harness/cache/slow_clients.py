@@ -25,6 +25,7 @@ SMALL_KEYS = [f"small:{number}" for number in range(500)]
 PROBES: dict[str, list[bytes]] = {
     "GET": [encode("GET", SMALL_KEYS[0])],
     "MGET": [encode("MGET", *SMALL_KEYS)],
+    "DEL": [encode("DEL", *(f"none:{number}" for number in range(3000)))],
     "SET": [encode("SET", "probe", "p" * 5000)],
     "script": [encode("EVAL", "return redis.call('GET', KEYS[1])", 1, SMALL_KEYS[1])],
     "block": [encode("MULTI"), encode("INCR", "counter"), encode("GET", SMALL_KEYS[2]), encode("EXEC")],

@@ -52,6 +52,8 @@ pub(in crate::shard) enum Need {
     Unrepeatable,
     /// The entries for the keys of its next command (`admission/many_keys.rs`).
     Entries,
+    /// The entries for the keys of a split command that will begin anew as a transaction.
+    EntriesInFlight,
     /// The reply to its next command.
     Command,
     /// The reply to its next deferred read, or to the command that will begin its transaction anew.
@@ -76,14 +78,15 @@ impl Need {
     }
 
     pub(super) fn is_in_flight(self) -> bool {
-        matches!(self, Need::InFlight | Need::Remote(_))
+        matches!(self, Need::EntriesInFlight | Need::InFlight | Need::Remote(_))
     }
 
     /// Returns whether `bytes` are granted without the pass.
     fn is_free(self, headroom: Headroom, bytes: usize) -> bool {
         match self {
-            Need::Input { .. } | Need::Unrepeatable | Need::Entries => headroom.grants(bytes),
-            Need::Command | Need::InFlight | Need::Remote(_) => bytes <= headroom.room_for_reply(),
+            Need::Input { .. } | Need::Unrepeatable => headroom.grants(bytes),
+            Need::EntriesInFlight if bytes <= MIN_CREDIT_BYTES => headroom.grants(bytes),
+            _ => bytes <= headroom.room_for_reply(),
         }
     }
 }
@@ -104,6 +107,8 @@ impl Waiter {
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
             // Its reply is probably far below its bound, so it does not wait for slow readers.
             Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
+            // Entries are freed when their command ends, so they do not wait for slow readers either.
+            Need::Entries | Need::EntriesInFlight if headroom.admits_value(self.bytes) => true,
             _ => headroom.admits_oldest(self.bytes),
         };
         let waiting_bytes = env.shared.clients.totals.waiting_bytes.load(Relaxed);
@@ -355,7 +360,7 @@ fn resume(env: &Env, clients: &mut ClientTable, client: &mut Client, need: Need)
             client.credit.reply = ReplyCredit::Granted;
             clients.resume(&env.commands, client, PauseReason::MEMORY);
         }
-        Need::InFlight => {
+        Need::EntriesInFlight | Need::InFlight => {
             client.credit.reply = ReplyCredit::Granted;
             clients.schedule(client.socket);
         }
@@ -388,10 +393,7 @@ pub(super) fn return_spent_credit(Connection { input, client }: &mut Connection)
 
 impl ClientMemory {
     fn queue_for(&mut self, need: Need) -> &mut CreditQueue {
-        match need {
-            Need::Input { .. } => &mut self.requests,
-            Need::Unrepeatable | Need::Entries | Need::Command | Need::InFlight | Need::Remote(_) => &mut self.replies,
-        }
+        if let Need::Input { .. } = need { &mut self.requests } else { &mut self.replies }
     }
 
     /// Returns whether a client of this shard waits for credit or holds a pass.

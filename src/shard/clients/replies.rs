@@ -138,19 +138,26 @@ impl ClientMemory {
         env: &Env,
         client: &mut Client,
         (origin, id, args): (Origin, CommandId, &Args<'_>),
+        need: Need,
         dropped: Dropped,
     ) {
         rare_path!("a transaction waits for credit");
         client.credit.retry.insert(Box::default()).push(origin, id, args, None);
         client.block.transaction = None;
         client.paused_by.add(PauseReason::TRANSACTION);
-        self.await_credit_in_flight(env, client, dropped);
+        self.await_credit_in_flight(env, client, need, dropped);
     }
 
     /// Queues a client for the credit of a command that has left its input.
-    pub(in crate::shard) fn await_credit_in_flight(&mut self, env: &Env, client: &mut Client, dropped: Dropped) {
+    pub(in crate::shard) fn await_credit_in_flight(
+        &mut self,
+        env: &Env,
+        client: &mut Client,
+        need: Need,
+        dropped: Dropped,
+    ) {
         client.credit.reply = ReplyCredit::Awaited;
         client.output.free_empty_buffer();
-        self.await_credit(env, client.socket, Need::InFlight, dropped.bytes);
+        self.await_credit(env, client.socket, need, dropped.bytes);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Applies `shards-pipeline-order`: a client has either one command in a batch or any number of sequenced ones in flight.
 
+use super::admission::many_keys::Entries;
 use super::call::{Call, Route};
 use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
@@ -122,7 +123,7 @@ impl Shard {
             return Some(Step::Queued);
         }
         if id == self.dispatch.exec_id {
-            let entry_bytes = self.entry_bytes_of_block(client);
+            let entry_bytes = self.entry_bytes(client, Entries::OfBlock);
             let reply_bytes = credit_for_block(&self.env, &self.dispatch, client);
             let need = if entry_bytes > reply_bytes { Need::Entries } else { Need::Unrepeatable };
             if self.client_memory.delays_command(&self.env, client, need, entry_bytes.max(reply_bytes)) {
@@ -131,8 +132,9 @@ impl Shard {
                 return Some(Step::Done);
             } else if !client.output.replies.is_empty() {
                 return Some(Step::after_earlier_commands(client));
+            } else if !self.has_room_for_entries(client, Entries::OfBlock, entry_bytes) {
+                return Some(self.reject(io, client, id, &Error::OutOfMemory));
             }
-            return self.refuse_entries(io, client, id, entry_bytes);
         }
         None
     }

@@ -152,7 +152,7 @@ impl Responder<'_> {
             let bytes = out.dropped_bytes();
             if !self.client_memory.has_reply_credit(self.env, client, Need::InFlight, bytes) {
                 rare_path!("a deferred read waits for credit");
-                self.client_memory.await_credit_in_flight(self.env, client, Dropped { bytes });
+                self.client_memory.await_credit_in_flight(self.env, client, Need::InFlight, Dropped { bytes });
                 return None;
             }
             if out.reserve_for_reply(bytes.min(self.dispatch.max_reply_bytes)) {

@@ -189,7 +189,7 @@ impl Shard {
         self.dispatch.max_reply_bytes = progress.unit_limit;
         self.data.log_mut().begin_block(take(&mut progress.unit_writes));
         let piece = if is_split {
-            self.run_split(&call, &args, fragments, hashes, output)
+            self.run_split(&call, &args, fragments, hashes, bundle.participants.len(), output)
         } else {
             let call = Call { hash: Some(hashes[0]), ..call };
             self.run_or_defer_read(&call, &args, output)
@@ -221,6 +221,7 @@ impl Shard {
         args: &Args<'_>,
         fragments: &[Fragment],
         hashes: &[KeyHash],
+        parts: usize,
         output: &mut Output,
     ) -> Piece {
         let Some(split) = self.dispatch.split(call.id) else { unreachable!("the command was split") };
@@ -234,7 +235,7 @@ impl Shard {
             droppable_after.bytes = replies.end().bytes + fragments.len() * KEY_ENTRY_BYTES / 2;
         }
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
-            let out = out.droppable_after(call.may_wait.then_some(droppable_after));
+            let out = out.droppable_after(call.may_wait.then_some(droppable_after)).one_of(parts);
             changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
                 for (fragment, hash) in fragments.iter().zip(hashes) {
                     let Role::SplitKey(argument) = fragment.role else { unreachable!("the command was split") };

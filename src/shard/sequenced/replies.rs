@@ -17,6 +17,7 @@ use crate::session::batch::{Origin, Response};
 use crate::session::client::Client;
 use crate::session::credit::Dropped;
 use crate::session::table::ClientTable;
+use crate::shard::clients::credit::Need;
 use crate::shard::clients::memory::ClientMemory;
 use crate::shard::data::Data;
 use crate::shard::limits::{KEY_ENTRY_BYTES, LONG_SLICE_NS, SLICE_NS};
@@ -166,7 +167,7 @@ impl Responder<'_> {
             let args = bundle.args(unit.commands.start);
             let command = (unit.origin, bundle.entries[unit.commands.start].id, &args);
             let dropped = Dropped { bytes: args.len() * KEY_ENTRY_BYTES };
-            return self.client_memory.retry_with_credit(self.env, client, command, dropped);
+            return self.client_memory.retry_with_credit(self.env, client, command, Need::EntriesInFlight, dropped);
         }
         if is_wanted {
             joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);

@@ -29,6 +29,7 @@ use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::session::credit::Dropped;
 use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
+use crate::shard::clients::credit::Need;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::{Acknowledged, ControlRequest};
 use crate::shard::data::Data;
@@ -367,7 +368,7 @@ impl Shard {
             Err(dropped) => {
                 client.blocked = Some(blocked);
                 client.block.transaction = None;
-                return self.client_memory.await_credit_in_flight(&self.env, client, dropped);
+                return self.client_memory.await_credit_in_flight(&self.env, client, Need::InFlight, dropped);
             }
         };
         blocked.nanoseconds += response.nanoseconds;

@@ -8,9 +8,10 @@ use crate::observe::stats::Counters;
 use crate::resp::{Args, Mark};
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason, ReplyStart};
+use crate::shard::clients::credit::Need;
 use crate::shard::pipeline::Step;
 use crate::shard::pipeline::admission::Gates;
-use crate::shard::pipeline::admission::many_keys::has_room_for_entries;
+use crate::shard::pipeline::admission::many_keys::Entries;
 use crate::shard::pipeline::call::Call;
 use crate::shard::transactions::{Locks, Waiter};
 use crate::shard::{Env, Route, Shard, ShardIo};
@@ -54,12 +55,11 @@ impl Shard {
         if !client.output.replies.is_empty() {
             return Step::after_earlier_commands(client);
         }
-        let entry_bytes = self.entry_bytes(call.id, args);
-        if self.delays_entries(client, entry_bytes) {
+        if self.delays_split(client, call.id, args) {
             return Step::Wait;
         } else if self.sequence_command(io, client, call, args) {
             return Step::Done;
-        } else if let Some(step) = self.refuse_entries(io, client, call.id, entry_bytes) {
+        } else if let Some(step) = self.admit_entries(io, client, call.id, args) {
             return step;
         }
         let batch = self.batches.batch_of(client, call, 0, args);
@@ -84,7 +84,8 @@ impl Shard {
             self.clients.schedule(client.socket);
         } else if let Some(batch) = client.credit.retry.take() {
             let request = &batch.requests[0];
-            if has_room_for_entries(client, self.entry_bytes(request.command, &batch.args(request))) {
+            let entries = Entries::OfCommand(request.command, &batch.args(request));
+            if self.has_room_for_entries(client, entries, self.entry_bytes(client, entries)) {
                 return self.check_out_keys(io, client, batch);
             }
             let start = client.reply_start();
@@ -106,12 +107,8 @@ impl Shard {
                 let call = Call { blocks: true, may_wait: self.dispatch.is_repeatable(call.id), ..call };
                 let args = batch.args(request);
                 if let Err(dropped) = self.execute_blocking(io, client, &call, &args) {
-                    return self.client_memory.retry_with_credit(
-                        &self.env,
-                        client,
-                        (request.origin, call.id, &args),
-                        dropped,
-                    );
+                    let command = (request.origin, call.id, &args);
+                    return self.client_memory.retry_with_credit(&self.env, client, command, Need::InFlight, dropped);
                 }
             }
         }
