@@ -1,16 +1,19 @@
 //! Set intersection, union and difference, whose result is returned, counted or stored. Missing keys are empty sets.
 
+use hashbrown::hash_table::{Entry, HashTable};
+
 use super::{Ctx, Error, Outcome, event, found, put, read, write_member};
 use crate::commands::options::int;
 use crate::commands::room::Room;
 use crate::keyspace::{KeyView, Kind, ValueError};
 use crate::resp::{Args, Writer};
+use crate::types::dict::hash;
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, SetRef};
 
 /// A union of at most this many sets skips duplicates by looking up each member in the preceding sets. A union of more
-/// sets is collected into a temporary set first.
+/// sets remembers the members that it has seen.
 const MAX_PROBED_SETS: usize = 8;
 
 /// Checks that each key holds a set or is missing, and returns the keys that exist. Each check counts as a read of the
@@ -68,14 +71,7 @@ pub(crate) fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         set.iter().for_each(|member| write_member(&mut ctx.out, member));
         return Ok(());
     }
-    ctx.out.set_counted(|out| {
-        let mut count = 0;
-        for member in intersection(&sets) {
-            write_member(out, member);
-            count += 1;
-        }
-        count
-    });
+    write_all(&mut ctx.out, intersection(&sets));
     Ok(())
 }
 
@@ -154,26 +150,36 @@ fn to_intset_if_possible(draft: Draft, limits: &Limits) -> Draft {
 pub(crate) fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let existing = existing_sets(&mut ctx.keys, args, 1, args.len() - 1)?;
     let sets = sets_at(&ctx.keys, &existing);
-    if sets.len() > MAX_PROBED_SETS {
-        write_all(&mut ctx.out, &union(&sets, &ctx.encodings.set));
-        return Ok(());
-    }
-    ctx.out.set_counted(|out| {
-        let mut count = 0;
-        for member in probed_union(&sets) {
-            write_member(out, member);
-            count += 1;
-        }
-        count
-    });
+    write_all(&mut ctx.out, union_members(&sets));
     Ok(())
 }
 
-/// Iterates over the union of at most [`MAX_PROBED_SETS`] sets.
-fn probed_union<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
-    sets.iter().enumerate().flat_map(move |(i, set)| {
-        set.iter().filter(move |member| !sets[..i].iter().any(|before| before.contains_item(*member)))
+/// Iterates over the union of `sets`.
+fn union_members<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
+    let mut seen = Seen::default();
+    let members = sets.iter().enumerate().flat_map(|(i, set)| set.iter().map(move |member| (i, member)));
+    members.filter_map(move |(i, member)| {
+        let is_new = match sets.len() {
+            ..=MAX_PROBED_SETS => !sets[..i].iter().any(|before| before.contains_item(member)),
+            _ => seen.insert(member),
+        };
+        is_new.then_some(member)
     })
+}
+
+/// Members that are borrowed from their sets, so that a reply which finds no room has cost little memory.
+#[derive(Default)]
+struct Seen<'k>(HashTable<Item<'k>>);
+
+impl<'k> Seen<'k> {
+    /// Adds a member, and returns whether it is new.
+    fn insert(&mut self, member: Item<'k>) -> bool {
+        let hash_of = |member: &Item<'_>| hash(member.text(&mut [0; _]));
+        let is_same = |other: &Item<'_>| other.text(&mut [0; _]) == member.text(&mut [0; _]);
+        let Entry::Vacant(place) = self.0.entry(hash_of(&member), is_same, hash_of) else { return false };
+        place.insert(member);
+        true
+    }
 }
 
 /// SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]. The count is exact with APPROX too.
@@ -181,13 +187,7 @@ pub(crate) fn sunioncard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (count, max_count) = parse_counting(args, Some("approx"))?;
     let existing = existing_sets(&mut ctx.keys, args, 2, count)?;
     let sets = sets_at(&ctx.keys, &existing);
-    let found = if sets.len() > MAX_PROBED_SETS {
-        let (mut seen, limits) = (Draft::integers(), &ctx.encodings.set);
-        let members = sets.iter().flat_map(|set| set.iter());
-        members.filter(|member| seen.add(member.text(&mut [0; _]), limits)).take(max_count).count()
-    } else {
-        probed_union(&sets).take(max_count).count()
-    };
+    let found = union_members(&sets).take(max_count).count();
     ctx.out.int(found as i64);
     Ok(())
 }
@@ -290,17 +290,12 @@ impl<'k> Difference<'k> {
 pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1, args.len() - 1)?;
     if difference.should_subtract_from_copy() {
-        write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
-        return Ok(());
+        let mut seen = Seen::default();
+        difference.others.iter().flat_map(|set| set.iter()).for_each(|member| _ = seen.insert(member));
+        write_all(&mut ctx.out, difference.from.iter().filter(|member| seen.insert(*member)));
+    } else {
+        write_all(&mut ctx.out, difference.members());
     }
-    ctx.out.set_counted(|out| {
-        let mut count = 0;
-        for member in difference.members() {
-            write_member(out, member);
-            count += 1;
-        }
-        count
-    });
     Ok(())
 }
 
@@ -334,10 +329,8 @@ fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &Draft) {
     ctx.propagate_in_chunks(&[b"SADD", key], result.as_ref().iter().map(Item::to_vec));
 }
 
-fn write_all(out: &mut Writer<'_>, result: &Draft) {
-    let result = result.as_ref();
-    out.set(result.len());
-    result.iter().for_each(|member| write_member(out, member));
+fn write_all<'k>(out: &mut Writer<'_>, members: impl Iterator<Item = Item<'k>>) {
+    out.set_counted(|out| members.inspect(|member| write_member(out, *member)).count());
 }
 
 /// Replaces the value at `key` with `result`, or deletes the key if `result` is empty. Replies with the number of
