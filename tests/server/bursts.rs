@@ -132,6 +132,11 @@ impl Case {
         (fits_context && (bytes < 10 * MIB || node.0 > 256)).then_some(case)
     }
 
+    /// Returns whether the clients leave large replies unread for a while, for which they may be closed.
+    fn reads_late(&self) -> bool {
+        self.is_slow || self.context == Context::Repeated && self.command.starts_with("ECHO")
+    }
+
     fn elements(&self) -> usize {
         self.bytes / self.element_bytes
     }
@@ -283,13 +288,16 @@ impl Case {
         });
         assert!(server.running(), "the node was killed");
         assert!(
-            failures.is_empty() || self.is_slow,
+            failures.is_empty() || self.reads_late(),
             "{} clients failed: {}\n{}",
             failures.len(),
             failures[0],
             server.log()
         );
-        assert!(self.is_slow || !server.log().contains(LONG_WAIT_WARNING), "the clients have waited for each other");
+        assert!(
+            self.reads_late() || !server.log().contains(LONG_WAIT_WARNING),
+            "the clients have waited for each other"
+        );
         // The small writes make the tier open its write buffers.
         let tolerated = if self.context == Context::Cold { 4 * MIB } else { MIB };
         wait_until("the buffers are freed", || in_transit(&mut conn) < before + tolerated);
@@ -370,6 +378,13 @@ fn requests_that_fill_the_headroom_do_not_wait_for_each_other() {
 fn a_pipeline_does_not_keep_the_buffer_of_a_long_command() {
     let Some(group) = ControlGroup::new(256 << 20) else { return };
     Case { command: "MSET k@+$", context: Context::Repeated, ..reads_of_many_keys(4, 5000, 100, 100) }.run(&group);
+}
+
+#[test]
+fn a_union_of_many_sets_is_not_copied() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let command = "SUNION k k k k k k k k k other";
+    Case { setup: "SADD k @$", command, ..reads_of_many_keys(4, 3000, 2000, 16) }.run(&group);
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Waiter {
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
             // Its reply is probably far below its bound, so it does not wait for slow readers.
             Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
-            // Entries are freed when their command ends, so they do not wait for slow readers either.
+            // Most entries are freed when their command ends, so they do not wait for slow readers either.
             Need::Entries | Need::EntriesInFlight if headroom.admits_value(self.bytes) => true,
             _ => headroom.admits_oldest(self.bytes),
         };

@@ -120,13 +120,15 @@ impl Gatherer<'_> {
             true => threshold!(SEQUENCED_KEYS_PER_CLIENT),
             false => draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT,
         };
+        // The bundle, the keys, the log and the stream may each copy the request.
+        let work_bytes = 4 * request_bytes + draft.keys().len() * BYTES_PER_KEY;
         let is_admitted = !writes_to_replica
             && !self.gates.cluster
             && client.tracking.is_none()
             && draft.is_free(summaries)
             && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
-            // The bundle, the keys, the log and the stream may each copy the request.
-            && transit::may_allocate(4 * request_bytes + draft.keys().len() * BYTES_PER_KEY)
+            // A read would take far more as a transaction.
+            && (transit::may_allocate(work_bytes) || !traits.may_propagate() && transit::fits_beside_data(work_bytes))
             && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), Demand::carried(request_bytes)).is_ok());
         is_admitted.then_some(weight)
     }

@@ -74,11 +74,21 @@ impl Shard {
     pub(in crate::shard) fn has_room_for_entries(&self, client: &Client, entries: Entries<'_>, bytes: usize) -> bool {
         // The command has credit, so it need not leave a reserve for others.
         let work = |bytes| Work { bytes, transit_bytes: 0, overhead_bytes: 0 };
-        let fits = |bytes| transit::fits_beside_data(bytes) || transit::may_allocate_for(work(bytes));
+        let fits = |bytes| {
+            !self.outlast_command(entries) && transit::fits_beside_data(bytes) || transit::may_allocate_for(work(bytes))
+        };
         bytes <= SMALL_BYTES
             || client.session.modes.from_primary
             || fits(bytes)
             || fits(self.distinct_entry_bytes(client, entries))
+    }
+
+    /// Returns whether the entries stay after the command's credit has ended, so that those of many clients add up.
+    fn outlast_command(&self, entries: Entries<'_>) -> bool {
+        let Entries::OfCommand(id, _) = entries else { return false };
+        let command = self.env.commands.get(id);
+        matches!(self.dispatch.route(id), Route::Blocking)
+            || matches!(command.handler, Handler::Server(_)) && !is_script(command)
     }
 
     /// Returns a closer figure than [`Self::entry_bytes`], in which a repeated name has only one entry.
