@@ -86,7 +86,12 @@ impl Readers {
     }
 
     /// Adds a reader, replacing an earlier one with the same socket index. Returns whether the count grew.
+    ///
+    /// A later read stays. It can overtake one that waits for a lock, or that another shard reports.
     pub fn add(&mut self, reader: Reader) -> bool {
+        if self.has_read_after(reader) {
+            return false;
+        }
         let entry = |reader: &Reader| (reader.socket_slot(), (reader.socket.generation, reader.sequence));
         match self {
             Readers::Few(readers) => {
@@ -108,7 +113,7 @@ impl Readers {
         }
     }
 
-    /// Returns whether [`Readers::add`] would replace a later read, or that of a later client.
+    /// Returns whether a later read, or that of a later client, has this reader's socket index.
     fn has_read_after(&self, reader: Reader) -> bool {
         let known = match self {
             Readers::Few(readers) => {
@@ -277,13 +282,6 @@ impl Table {
 
     pub fn clear(&mut self) {
         *self = Table::default();
-    }
-
-    /// Records a read that another shard reports. A later read may have overtaken the report, and then stays.
-    pub(crate) fn remember_reported(&mut self, key: &[u8], reader: Reader) {
-        if !self.readers(slot_of(key), key).is_some_and(|readers| readers.has_read_after(reader)) {
-            self.remember(key, reader);
-        }
     }
 
     /// Records that a client has read a key.

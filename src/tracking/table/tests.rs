@@ -20,7 +20,7 @@ fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
 }
 
 #[test]
-fn a_reported_read_replaces_only_an_earlier_one() {
+fn a_read_replaces_only_an_earlier_one() {
     let read = |(generation, sequence)| Reader::new(0, SocketId { index: 1, generation }, sequence);
     let last = (1 << 24) - 1;
     let in_order = [[(1, 5), (1, 6)], [(1, u32::MAX), (1, 0)], [(1, 9), (2, 0)], [(last, 9), (0, 0)]];
@@ -30,7 +30,7 @@ fn a_reported_read_replaces_only_an_earlier_one() {
     for case in in_order.map(|[earlier, later]| [earlier, later, later]).into_iter().chain(overtaken).chain([stale]) {
         let ([known, reported, kept], mut table) = (case.map(read), Table::default());
         table.remember(b"k", known);
-        table.remember_reported(b"k", reported);
+        table.remember(b"k", reported);
         table.readers(slot_of(b"k"), b"k").unwrap().for_each(|reader| assert_eq!(reader, kept, "{case:?}"));
     }
 }
@@ -111,7 +111,8 @@ proptest! {
                 Step::Remember(key, tracker) => {
                     table.remember(&name(key), tracker);
                     let place = (tracker.tracker().shard, tracker.socket.index);
-                    model.entry(name(key)).or_default().insert(place, tracker.socket.generation);
+                    let generation = model.entry(name(key)).or_default().entry(place).or_default();
+                    *generation = tracker.socket.generation.max(*generation);
                 }
                 Step::Take(key) => {
                     prop_assert_eq!(table.take(&name(key)).as_ref().map(listed), model.remove(&name(key)));

@@ -296,7 +296,7 @@ impl Tracking {
     pub(crate) fn remember_keys(&mut self, env: &Env, keys: &[Box<[u8]>], reader: Reader) {
         for key in keys {
             env.shared.tracking.cached.add(key);
-            self.table.remember_reported(key, reader);
+            self.table.remember(key, reader);
         }
     }
 
