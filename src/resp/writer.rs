@@ -91,13 +91,13 @@ pub struct Writer<'a> {
     max_bytes: usize,
     /// The length of `out.buf` from which the reply may be dropped, or `usize::MAX` if it cannot be built again.
     droppable_from: usize,
-    /// The number of shards that build parts of the reply at the same time, and share the room for it.
-    parts: u16,
+    /// The reply may take this fraction of the room for replies.
+    room_divisor: u16,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Out, proto: Proto) -> Writer<'a> {
-        Writer { out, proto, max_bytes: usize::MAX, droppable_from: usize::MAX, parts: 1 }
+        Writer { out, proto, max_bytes: usize::MAX, droppable_from: usize::MAX, room_divisor: 1 }
     }
 
     /// Limits the reply: strings are omitted once `out` exceeds `max_bytes`. The reply is then incomplete and must not
@@ -115,10 +115,11 @@ impl<'a> Writer<'a> {
         Writer { droppable_from, ..self }
     }
 
-    /// Makes a droppable reply take only its share of the room, as one of `parts` parts.
+    /// Makes a droppable reply take only its share of the room, as one of `parts` parts. Joining them takes as
+    /// much again.
     #[inline(always)]
     pub(crate) fn one_of(self, parts: usize) -> Writer<'a> {
-        Writer { parts: parts as u16, ..self }
+        Writer { room_divisor: 2 * parts as u16, ..self }
     }
 
     /// Returns the number of bytes left before the limit of [`Self::with_limit`], or `None` once the limit is exceeded.
@@ -206,7 +207,8 @@ impl<'a> Writer<'a> {
 
     /// Returns whether the reply may take memory to reach `end`. If not, the output is incomplete.
     fn may_take(&mut self, end: usize) -> bool {
-        let drops = end > self.droppable_from && end > Headroom::now().room_for_reply() / usize::from(self.parts);
+        let drops =
+            end > self.droppable_from && end > Headroom::now().room_for_reply() / usize::from(self.room_divisor);
         if drops {
             rare_path!("a reply is only measured");
             self.out.omit_rest();
