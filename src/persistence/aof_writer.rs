@@ -198,10 +198,23 @@ impl AofWriter {
     pub fn append_rest(&mut self, stream: &Stream) {
         if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == RepairState::None) {
             let mut out = Out::default();
-            backlog.read(self.submitted, usize::MAX, &mut out);
-            self.submit(Job::Append { note: Vec::new(), out, at: stream.offset(), is_whole: true, sync: Sync::Yes });
+            let taken = backlog.read(self.submitted, usize::MAX, &mut out);
+            let may_note = taken > 0 && self.submitted == self.command_boundary;
+            let note = if may_note { self.note_new_id(stream, self.submitted) } else { Vec::new() };
+            self.submit(Job::Append { note, out, at: stream.offset(), is_whole: true, sync: Sync::Yes });
             (self.submitted, self.command_boundary) = (stream.offset(), stream.offset());
         }
+    }
+
+    /// Returns the annotation for commands from `offset` on, if the file does not have the stream's replication ID yet.
+    /// Without it, a restart would take the writes of a promoted node for those of its former primary.
+    fn note_new_id(&mut self, stream: &Stream, offset: u64) -> Vec<u8> {
+        let mut note = Vec::new();
+        if self.id != stream.history().id() {
+            self.id = stream.history().id().to_owned();
+            Annotation::Position(StreamPosition { db: 0, replication_id: &self.id, offset }).write(&mut note);
+        }
+        note
     }
 
     /// Writes a `#REPL-END` annotation to mark the end of this node's appends. Does nothing if the file has failed, has
@@ -465,15 +478,12 @@ impl AofWriter {
         let limit = end.min(self.submitted + MAX_APPEND_BYTES);
         let mark = self.take_batch_end(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);
-        let (start, mut out, mut note) = (self.submitted, Out::default(), Vec::new());
+        let (start, mut out) = (self.submitted, Out::default());
         let max_bytes = usize::try_from(until - start).unwrap_or(usize::MAX);
         let taken = stream.bytes().map_or(0, |backlog| backlog.read(start, max_bytes, &mut out));
         self.submitted += taken as u64;
         let may_note = taken > 0 && start == self.command_boundary;
-        if may_note && self.id != stream.history().id() {
-            self.id = stream.history().id().to_owned();
-            Annotation::Position(StreamPosition { db: 0, replication_id: &self.id, offset: start }).write(&mut note);
-        }
+        let mut note = if may_note { self.note_new_id(stream, start) } else { Vec::new() };
         if let Some(unix_s) = note_s.filter(|unix_s| may_note && *unix_s != self.noted_s) {
             self.noted_s = unix_s;
             Annotation::Time { unix_s }.write(&mut note);
@@ -567,13 +577,30 @@ mod tests {
     use super::*;
     use crate::journal::log::LogBatch;
 
-    #[test]
-    fn empty_batches_count_as_synced_once_the_bytes_before_them_are() {
-        let dir = std::env::temp_dir().join(format!("basalt-empty-batches-{}", std::process::id()));
+    fn start(name: &str) -> (std::path::PathBuf, AofWriter) {
+        let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
         let (signal, names) =
             (Arc::new(Signal::new().unwrap()), Names { folder: "d".into(), file: "f".into(), bounds: None });
-        let mut writer = AofWriter::start(None, signal, Some(files), names, 0).unwrap();
+        (dir, AofWriter::start(None, signal, Some(files), names, 0).unwrap())
+    }
+
+    #[test]
+    fn the_last_writes_of_a_promoted_node_have_its_new_id() {
+        let (dir, writer) = start("promoted");
+        let mut stream = Stream::new("a".repeat(40), 1 << 20);
+        let _follower = stream.register(0);
+        stream.promote_as("b".repeat(40));
+        stream.append(b"write");
+        writer.end(&stream).join().unwrap();
+        let text = std::fs::read_to_string(dir.join("d/f.1.incr.aof")).unwrap();
+        assert!(text.contains(&format!("#REPL:{}:0", "b".repeat(40))) && text.contains("write"), "{text}");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn empty_batches_count_as_synced_once_the_bytes_before_them_are() {
+        let (dir, mut writer) = start("empty-batches");
         let mut stream = Stream::new("a".repeat(40), 1 << 20);
         let _follower = stream.register(0);
         let mut push = |writer: &mut AofWriter, number, bytes: &[u8]| {
