@@ -24,7 +24,7 @@ const MAX_CPU_SHARE_LOST: f64 = 0.5;
 const COUNTING_ERROR: f64 = 0.1;
 /// These constants mirror the runtime. One event-loop tick reads requests for at most `MAX_TICK_READ_SECONDS`. A shard
 /// with at least `GATHERING_CLIENTS` connections coalesces events: it sleeps for up to `MAX_GATHERING_SECONDS` to
-/// collect `GATHERED_EVENTS` more events. A busy shard collects more, which the model leaves to its measured costs.
+/// collect `GATHERED_EVENTS` more events.
 const MAX_TICK_READ_SECONDS: f64 = 500e-6;
 const GATHERING_CLIENTS: f64 = 16.0;
 const MAX_GATHERING_SECONDS: f64 = 25e-6;

@@ -12,13 +12,15 @@ use std::time::Duration;
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, squeue};
 
-use super::activity::Coalescing;
 use super::limits::{COMPLETION_ENTRIES, RECEIVE_BUFFERS, RING_ENTRIES, SMALL_COMPLETION_ENTRIES, SMALL_RING_ENTRIES};
 use super::receive_buffers::BufferTable;
 use crate::base::swarm::threshold;
 
 /// The buffer group that every receive of a ring draws from.
 pub(super) const BUFFER_GROUP: u16 = 0;
+
+/// The longest time, in microseconds, by which waiting for several completions may delay the first one.
+const MAX_COALESCE_WAIT_US: u32 = 25;
 
 pub(super) struct Ring {
     uring: IoUring,
@@ -110,7 +112,10 @@ impl Ring {
     }
 
     /// Submits the pushed entries, runs the kernel's deferred work, and waits for a completion according to `wait`.
-    pub(super) fn enter(&mut self, wait: Wait, coalescing: Option<Coalescing>) -> io::Result<()> {
+    ///
+    /// The wait is for `1 + gather` completions during the first [`MAX_COALESCE_WAIT_US`], and for any completion after
+    /// that.
+    pub(super) fn enter(&mut self, wait: Wait, gather: u32) -> io::Result<()> {
         let timespec;
         let mut args = match wait {
             Wait::EventOr(limit) => {
@@ -120,13 +125,13 @@ impl Ring {
             Wait::No | Wait::Event => SubmitArgs::new(),
         };
         let pending = self.uring.submission().len();
-        let want = match (wait, coalescing.filter(|_| self.can_gather)) {
-            (Wait::No, _) => 0,
-            (Wait::Event | Wait::EventOr(_), Some(Coalescing { events, wait_us })) => {
-                args = args.min_wait_usec(wait_us);
-                events
+        let want = match wait {
+            Wait::No => 0,
+            Wait::Event | Wait::EventOr(_) if gather > 0 && self.can_gather => {
+                args = args.min_wait_usec(MAX_COALESCE_WAIT_US);
+                1 + gather
             }
-            (Wait::Event | Wait::EventOr(_), None) => 1,
+            Wait::Event | Wait::EventOr(_) => 1,
         };
         self.enters += 1;
         // SAFETY: `args` and the timespec it points to outlive the call. The flags are those documented for an extended

@@ -149,18 +149,18 @@ impl Uring {
 
     #[cold]
     fn sleep_outside_ring(&mut self, open: &SocketTable, wait: Wait) -> io::Result<()> {
-        self.ring.enter(Wait::No, None)?;
+        self.ring.enter(Wait::No, 0)?;
         if self.ring.completions() > 0 {
             return Ok(());
         }
         let others = self.watched.iter().map(|(_, fd)| *fd).chain([self.event_fd]);
-        self.ring.enter(if idle::sleep(open, others, wait) { Wait::No } else { wait }, None)
+        self.ring.enter(if idle::sleep(open, others, wait) { Wait::No } else { wait }, 0)
     }
 
     /// Submits any queued entries, and makes the next [`Driver::enter`] ask the kernel for completions.
     pub(super) fn submit(&mut self) -> io::Result<()> {
         self.is_entered = false;
-        if self.ring.has_queued() { self.ring.enter(Wait::No, None) } else { Ok(()) }
+        if self.ring.has_queued() { self.ring.enter(Wait::No, 0) } else { Ok(()) }
     }
 
     pub(super) fn read_cold(&mut self, tier: &Tier, reads: impl Iterator<Item = Read>, tick_ms: u64) {
@@ -207,7 +207,7 @@ impl Uring {
         // call.
         let mut kept = None;
         while kept.replace(self.early.len()) != Some(self.early.len()) {
-            if let Err(error) = self.ring.enter(Wait::No, None) {
+            if let Err(error) = self.ring.enter(Wait::No, 0) {
                 self.fatal_error.get_or_insert(error);
             }
             self.early.extend(std::iter::from_fn(|| self.ring.next()));
@@ -556,7 +556,7 @@ impl Driver for Uring {
         if !std::mem::take(&mut self.has_new_sends) {
             return;
         }
-        if let Err(error) = self.ring.enter(Wait::No, None) {
+        if let Err(error) = self.ring.enter(Wait::No, 0) {
             self.fatal_error.get_or_insert(error);
             return;
         }
@@ -578,14 +578,12 @@ impl Driver for Uring {
         let is_entered = std::mem::take(&mut self.is_entered);
         match wait {
             Wait::No if is_entered => {}
-            Wait::No => self.ring.enter(wait, None)?,
+            Wait::No => self.ring.enter(wait, 0)?,
             Wait::Event | Wait::EventOr(_) if self.is_idle && !open.is_shutting_down => {
                 self.sleep_outside_ring(open, wait)?
             }
             Wait::Event | Wait::EventOr(_) => {
-                let began = Instant::now();
-                self.ring.enter(wait, self.activity.coalescing(began))?;
-                self.activity.record_sleep(began.elapsed());
+                self.ring.enter(wait, self.activity.extra_events_to_wait_for(Instant::now()))?
             }
         }
         self.is_urgent = false;
