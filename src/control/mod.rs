@@ -43,8 +43,7 @@ use tracing::error;
 pub use self::persistence::MAX_SYNCS_BEFORE_SAVE;
 pub use self::replication::primary::repair::MAX_NAMES_BESIDE_SAVE;
 pub use self::replication::replica::repair::MAX_PATCH_BYTES;
-use crate::base::transit::Headroom;
-use crate::base::{clock, memory};
+use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::daemon::Signals;
@@ -233,9 +232,7 @@ impl ControlExecutor {
     fn on_timer(&mut self, io: &mut ShardIo) {
         let counters = self.raw_status().counters;
         self.stats.sample(clock::steady_us(), &counters);
-        let now_ms = self.primary.now_ms();
-        let data_bytes = memory::data_bytes() + crate::tier::plain_bytes();
-        self.primary.machine.review_reservations(data_bytes, Headroom::now(), now_ms);
+        self.review_reservations();
         self.drive_primary(io, PrimaryEvent::Tick);
         self.primary.tune_online_links(io);
         if let Some(tick) = self.replica.on_timer(io) {

@@ -42,6 +42,9 @@ const GROUP_BACKLOG_MEMORY_DIVISOR: u64 = 16;
 
 /// How long a reading of the headroom serves while the stream takes little of it.
 const HEADROOM_MAX_AGE_MS: u64 = 100;
+/// The reservations are also reviewed after this much of the stream. Between two timers, the data set can grow by more
+/// than a backlog, and its old size would make a full sync look cheap.
+const REVIEW_INTERVAL_BYTES: u64 = 256 << 10;
 
 /// The party that waits for replica acknowledgements and receives the result.
 pub(crate) enum WaitRequester {
@@ -62,6 +65,8 @@ pub(crate) struct PrimarySide {
     transit: Transit,
     headroom: Headroom,
     headroom_read_ms: u64,
+    /// The stream's offset at the last review of the reservations.
+    reviewed_offset: u64,
     started: Instant,
     sockets: Map<SocketId, LinkId>,
     links: Map<LinkId, SocketId>,
@@ -93,6 +98,7 @@ impl PrimarySide {
             transit: Transit::default(),
             headroom: Headroom::now(),
             headroom_read_ms: 0,
+            reviewed_offset: 0,
             started: Instant::now(),
             sockets: Map::default(),
             links: Map::default(),
@@ -394,11 +400,21 @@ impl ControlExecutor {
         self.run_primary_actions(io);
     }
 
+    /// Decides anew how much of the stream is kept for absent nodes.
+    pub(crate) fn review_reservations(&mut self) {
+        let data_bytes = crate::base::memory::data_bytes() + crate::tier::plain_bytes();
+        self.primary.reviewed_offset = self.primary.machine.stream().offset();
+        self.primary.machine.review_reservations(data_bytes, Headroom::now(), self.primary.now_ms());
+    }
+
     /// Sends the output that has accumulated for replicas during this tick.
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
+        let offset = self.primary.machine.stream().offset();
+        if offset.abs_diff(self.primary.reviewed_offset) >= REVIEW_INTERVAL_BYTES {
+            self.review_reservations();
+        }
         let now_ms = self.primary.now_ms();
         let (machine, shared) = (&mut self.primary.machine, &self.env.shared);
-        let offset = machine.stream().offset();
         machine.flush(now_ms);
         // A new GETACK is sent only after the append-only file has it, and this tick has already served the file.
         if machine.stream().offset() > offset && self.env.config.appendonly {
