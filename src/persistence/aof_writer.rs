@@ -196,25 +196,45 @@ impl AofWriter {
     /// Submits a job that appends and syncs the rest of the replication stream. Call it only before [`Self::end`] or
     /// [`Self::suspend`].
     pub fn append_rest(&mut self, stream: &Stream) {
-        if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == RepairState::None) {
-            let mut out = Out::default();
-            let taken = backlog.read(self.submitted, usize::MAX, &mut out);
-            let may_note = taken > 0 && self.submitted == self.command_boundary;
-            let note = if may_note { self.note_new_id(stream, self.submitted) } else { Vec::new() };
-            self.submit(Job::Append { note, out, at: stream.offset(), is_whole: true, sync: Sync::Yes });
-            (self.submitted, self.command_boundary) = (stream.offset(), stream.offset());
+        if stream.bytes().is_none() || !self.has_base || self.repair != RepairState::None {
+            return;
+        }
+        let first_end = self.stop_at_new_id(stream, stream.offset());
+        for at in [first_end].into_iter().filter(|at| *at < stream.offset()).chain([stream.offset()]) {
+            let (note, out) = self.take_commands(stream, at, None);
+            self.submit(Job::Append { note, out, at, is_whole: true, sync: Sync::Yes });
+            (self.submitted, self.command_boundary) = (at, at);
         }
     }
 
-    /// Returns the annotation for commands from `offset` on, if the file does not have the stream's replication ID yet.
-    /// Without it, a restart would take the writes of a promoted node for those of its former primary.
-    fn note_new_id(&mut self, stream: &Stream, offset: u64) -> Vec<u8> {
-        let mut note = Vec::new();
-        if self.id != stream.history().id() {
-            self.id = stream.history().id().to_owned();
-            Annotation::Position(StreamPosition { db: 0, replication_id: &self.id, offset }).write(&mut note);
+    /// Lowers a job's `limit` to the offset at which the stream's replication ID begins, if the job starts inside a
+    /// command. The next job can then annotate that ID.
+    fn stop_at_new_id(&mut self, stream: &Stream, limit: u64) -> u64 {
+        match stream.history().ancestors().next() {
+            Some((_, end)) if end == self.submitted => self.command_boundary = end,
+            Some((_, end)) if end > self.submitted && self.submitted != self.command_boundary => return limit.min(end),
+            Some(_) | None => {}
         }
-        note
+        limit
+    }
+
+    /// Returns the annotations and the stream's bytes for a job that ends at `until`, and counts them as submitted.
+    fn take_commands(&mut self, stream: &Stream, until: u64, note_s: Option<u64>) -> (Vec<u8>, Out) {
+        let (offset, mut note, mut out) = (self.submitted, Vec::new(), Out::default());
+        let max_bytes = usize::try_from(until.saturating_sub(offset)).unwrap_or(usize::MAX);
+        self.submitted += stream.bytes().map_or(0, |backlog| backlog.read(offset, max_bytes, &mut out)) as u64;
+        if self.submitted > offset && offset == self.command_boundary {
+            // Without this, a restart would take the writes of a promoted node for those of its former primary.
+            if self.id != stream.history().id() {
+                self.id = stream.history().id().to_owned();
+                Annotation::Position(StreamPosition { db: 0, replication_id: &self.id, offset }).write(&mut note);
+            }
+            if let Some(unix_s) = note_s.filter(|unix_s| *unix_s != self.noted_s) {
+                self.noted_s = unix_s;
+                Annotation::Time { unix_s }.write(&mut note);
+            }
+        }
+        (note, out)
     }
 
     /// Writes a `#REPL-END` annotation to mark the end of this node's appends. Does nothing if the file has failed, has
@@ -475,19 +495,9 @@ impl AofWriter {
         }
         // End the job at the end of a journal batch, because a batch that is split is reported as durable only after a
         // later job. A batch is split only if it exceeds the size limit of a job.
-        let limit = end.min(self.submitted + MAX_APPEND_BYTES);
+        let limit = self.stop_at_new_id(stream, end.min(self.submitted + MAX_APPEND_BYTES));
         let mark = self.take_batch_end(limit);
-        let until = mark.map_or(limit, |(offset, _)| offset);
-        let (start, mut out) = (self.submitted, Out::default());
-        let max_bytes = usize::try_from(until - start).unwrap_or(usize::MAX);
-        let taken = stream.bytes().map_or(0, |backlog| backlog.read(start, max_bytes, &mut out));
-        self.submitted += taken as u64;
-        let may_note = taken > 0 && start == self.command_boundary;
-        let mut note = if may_note { self.note_new_id(stream, start) } else { Vec::new() };
-        if let Some(unix_s) = note_s.filter(|unix_s| may_note && *unix_s != self.noted_s) {
-            self.noted_s = unix_s;
-            Annotation::Time { unix_s }.write(&mut note);
-        }
+        let (note, out) = self.take_commands(stream, mark.map_or(limit, |(offset, _)| offset), note_s);
         let mark = mark.filter(|(offset, _)| *offset == self.submitted);
         if mark.is_some() {
             self.command_boundary = self.submitted;
@@ -587,15 +597,27 @@ mod tests {
 
     #[test]
     fn the_last_writes_of_a_promoted_node_have_its_new_id() {
-        let (dir, writer) = start("promoted");
-        let mut stream = Stream::new("a".repeat(40), 1 << 20);
-        let _follower = stream.register(0);
-        stream.promote_as("b".repeat(40));
-        stream.append(b"write");
-        writer.end(&stream).join().unwrap();
-        let text = std::fs::read_to_string(dir.join("d/f.1.incr.aof")).unwrap();
-        assert!(text.contains(&format!("#REPL:{}:0", "b".repeat(40))) && text.contains("write"), "{text}");
-        std::fs::remove_dir_all(dir).unwrap();
+        // A command that is longer than a job is half written at the promotion.
+        for (old_bytes, pumps) in [(0, 0), (MAX_APPEND_BYTES + 5, 0), (MAX_APPEND_BYTES + 5, 2)] {
+            let (dir, mut writer) = start("promoted");
+            let mut stream = Stream::new("a".repeat(40), 1 << 20);
+            let _follower = stream.register(0);
+            stream.append(&vec![b'o'; old_bytes as usize]);
+            writer.pump(&stream, AppendFsync::No, true, None);
+            stream.promote_as("b".repeat(40));
+            stream.append(b"write");
+            for _ in 0..pumps {
+                while !writer.in_flight.is_empty() {
+                    writer.completions().iter().for_each(|done| _ = writer.on_completion(done));
+                }
+                writer.pump(&stream, AppendFsync::No, true, None);
+            }
+            writer.end(&stream).join().unwrap();
+            let text = std::fs::read_to_string(dir.join("d/f.1.incr.aof")).unwrap();
+            let (_, rest) = text.split_once(&format!("#REPL:{}:{old_bytes}", "b".repeat(40))).expect("the new ID");
+            assert!(rest.contains("write"), "{rest}");
+            std::fs::remove_dir_all(dir).unwrap();
+        }
     }
 
     #[test]
