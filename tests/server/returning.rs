@@ -183,6 +183,19 @@ fn a_channel_takes_little_more_than_on_redis_however_many_shards_there_are() {
 }
 
 #[test]
+fn the_logged_form_of_a_long_write_is_no_data() {
+    let server = Server::basalt(&["--shards", "1", "--appendonly", "yes"]);
+    let mut conn = server.conn();
+    let mut data_bytes_after = |command: &[&str]| {
+        conn.argv(command);
+        info_number(&mut conn, "used_memory") - info_number(&mut conn, "mem_not_counted_for_evict")
+    };
+    let start_bytes = data_bytes_after(&["PING"]);
+    data_bytes_after(&["SET", "long", &"v".repeat(8 << 20), "EX", "1000"]);
+    wait_until("only the value and the backlog are left", || data_bytes_after(&["PING"]) < start_bytes + (12 << 20));
+}
+
+#[test]
 fn a_rewritten_log_returns_its_disk_space() {
     let server = Server::basalt(&["--appendonly", "yes", "--appendfsync", "always"]);
     let mut conn = server.conn();

@@ -66,7 +66,9 @@ impl Propagation {
         Some(self)
     }
 
-    fn clear(&mut self) {
+    /// Drops the rewritten commands.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
         self.count = 0;
         self.commands.clear();
         if self.commands.capacity() > MAX_RETAINED_BYTES {

@@ -43,6 +43,8 @@ impl Data {
             Propagated::Rewritten => {
                 let (commands, count) = self.propagation.commands();
                 self.log.enter(count, |batch| batch.append(database, commands));
+                // A long copy would count as data, and cause evictions, until the shard's next command.
+                self.propagation.clear();
             }
             Propagated::Nothing => {}
         }

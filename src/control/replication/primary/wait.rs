@@ -3,6 +3,7 @@
 
 use super::link::Link;
 use super::{Action, Primary, Role, WaitFor};
+use crate::base::shrinking::Shrink;
 use crate::shard::control::{Acknowledged, Durability};
 
 /// The offset that replicas must acknowledge.
@@ -144,6 +145,7 @@ impl Primary {
             self.actions.push(Action::Answer { who: wait.who, acknowledged: Some(acknowledged) });
             false
         });
+        waits.shrink_if_sparse();
         self.waits.0 = waits;
     }
 }
