@@ -115,7 +115,7 @@ pub const MIN_CREDIT_BYTES: usize = 128 * 1024;
 /// The measured memory for a key that is borrowed or watched, or for a subscribed channel.
 pub const KEY_ENTRY_BYTES: usize = 700;
 /// The measured memory for a key on which a client blocks.
-pub const BLOCKED_KEY_BYTES: usize = 1600;
+pub const BLOCKED_KEY_BYTES: usize = 1000;
 /// The measured memory for a key of a script that borrows none.
 pub const SCRIPT_KEY_BYTES: usize = 300;
 /// The measured memory for a key of a split command, or for a further mention of a key.

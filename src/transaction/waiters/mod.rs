@@ -98,8 +98,9 @@ struct QueuedWaiter {
 
 struct Queue {
     key: Box<[u8]>,
-    /// The waiters, keyed by arrival number. Any of them may leave at any time.
-    waiting: BTreeMap<u64, QueuedWaiter>,
+    /// The waiters, keyed by arrival number. Any of them may leave at any time. They are boxed because most queues have
+    /// one, and a node of the map has room for eleven.
+    waiting: BTreeMap<u64, Box<QueuedWaiter>>,
     /// While the key's waiters are being served, the arrival number of the last waiter that was offered the key. `None`
     /// at other times.
     round: Option<u64>,
@@ -110,7 +111,7 @@ struct Queue {
 impl Queue {
     /// Iterates over the waiters that arrived after `arrival`.
     fn after(&self, arrival: u64) -> impl Iterator<Item = (&u64, &QueuedWaiter)> {
-        self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded))
+        self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded)).map(|(arrival, waiting)| (arrival, &**waiting))
     }
 
     /// Returns the first waiter after `arrival` whose condition passes `test`. Of those that are alike, it tests one.
@@ -195,7 +196,7 @@ impl WaiterTable {
         if queue.waiting.last_key_value().is_some_and(|(_, last)| last.want != want) {
             queue.alike_from = self.arrivals;
         }
-        queue.waiting.insert(self.arrivals, QueuedWaiter { turn, want });
+        queue.waiting.insert(self.arrivals, Box::new(QueuedWaiter { turn, want }));
         self.positions.entry(turn.waiter).or_default().push((name, self.arrivals));
     }
 
@@ -308,7 +309,7 @@ impl WaiterTable {
     /// Adds queues from another shard, preserving the order of their waiters.
     pub(crate) fn insert_moved(&mut self, queues: Vec<MovedQueue>) {
         for MovedQueue { name, queue } in queues {
-            for QueuedWaiter { turn, want } in queue.waiting.into_values() {
+            for QueuedWaiter { turn, want } in queue.waiting.into_values().map(|waiting| *waiting) {
                 self.wait(name, &queue.key, turn, want);
             }
         }
