@@ -39,9 +39,9 @@ use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Message, Notice, ShardIo, post_notice};
 
-/// The most credit for [`Need::Unrepeatable`] that does not wait for slow readers. It covers a block that reads about a
-/// thousand values. KEYS takes all of it, so that few run at once.
-pub(in crate::shard) const MAX_PROMPT_CREDIT_BYTES: usize = 16 << 20;
+/// The most credit for [`Need::Unrepeatable`] that does not wait for slow readers. KEYS and a client's first block with
+/// an unbounded reply take all of it, so that few run at once.
+pub(in crate::shard) const MAX_PROMPT_CREDIT_BYTES: usize = 32 << 20;
 
 /// The purpose of credit.
 #[derive(Clone, Copy)]

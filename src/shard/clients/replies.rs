@@ -13,7 +13,7 @@
 //!
 //! A MULTI block and KEYS cannot be repeated. They hold credit while they run, which limits how many run at once.
 
-use super::credit::Need;
+use super::credit::{MAX_PROMPT_CREDIT_BYTES, Need};
 use super::memory::ClientMemory;
 use crate::base::swarm::rare_path;
 use crate::base::transit::SMALL_BYTES;
@@ -49,8 +49,8 @@ pub(in crate::shard) fn credit_for_block(env: &Env, dispatch: &Dispatch, client:
         }
     }
     let has_had_small_replies = client.output.replies.window.room_after(1) > 0;
-    let unbounded_bytes = if has_had_small_replies { UNBOUNDED_CREDIT_BYTES / 4 } else { UNBOUNDED_CREDIT_BYTES };
-    values * ATTACH_MIN_BYTES + if is_unbounded { unbounded_bytes } else { 0 }
+    let unbounded_bytes = if has_had_small_replies { UNBOUNDED_CREDIT_BYTES / 4 } else { MAX_PROMPT_CREDIT_BYTES };
+    (values * ATTACH_MIN_BYTES).max(if is_unbounded { unbounded_bytes } else { 0 })
 }
 
 fn is_stream_read(command: &Command) -> bool {
