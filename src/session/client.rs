@@ -292,6 +292,7 @@ pub(crate) struct Output {
     pub sending_bytes: usize,
     /// The time at which the send in flight started or last made progress.
     pub sent_ms: u64,
+    pub send_began_ms: u64,
     /// The output in the kernel's buffer when the node last checked whether the client reads.
     pub kernel_bytes: usize,
     /// The time at which the current pipeline started executing, if all its commands arrived together.
@@ -454,6 +455,7 @@ impl Client {
             muted: false,
             sending_bytes: 0,
             sent_ms: now_ms,
+            send_began_ms: now_ms,
             kernel_bytes: 0,
             pipeline_began_ms: None,
             queued: false,

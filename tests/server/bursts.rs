@@ -384,6 +384,36 @@ fn replies_of_half_the_headroom_are_served_in_turn() {
 }
 
 #[test]
+fn a_slow_reader_gives_way_when_small_work_starves() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let case = reads_of_many_keys(4, 4000, 5000, 1);
+    let (server, mut conn) = case.start(&group);
+    let mut reader = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+    reader.write_all(&encode(&case.words("MGET k@", 0, 0..4000))).unwrap();
+    reader.read_exact(&mut [0; 1]).unwrap();
+    let watch = &encode(&case.words("WATCH k@", 0, 0..20_000));
+    std::thread::scope(|scope| {
+        let start = |mut watcher: Conn| scope.spawn(move || watcher.send_raw(watch).and_then(|()| watcher.read_raw()));
+        let watchers: Vec<_> = (0..20).map(|_| start(server.conn())).collect();
+        wait_until("the reader is closed", || {
+            _ = reader.read(&mut [0; 64 << 10]);
+            std::thread::sleep(Duration::from_millis(20));
+            info_number(&mut conn, "evicted_clients") == 1
+        });
+        watchers.into_iter().for_each(|watcher| _ = watcher.join().unwrap().unwrap());
+    });
+    send_small_requests(&mut conn);
+}
+
+#[test]
+fn a_client_blocks_on_many_keys() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let case = reads_of_many_keys(4, 1, 1, 1);
+    let (_server, mut conn) = case.start(&group);
+    assert!(conn.argv(&case.words("BLPOP list@ 0.1", 0, 0..40_000)).is_nil());
+}
+
+#[test]
 fn a_pipeline_does_not_keep_the_buffer_of_a_long_command() {
     let Some(group) = ControlGroup::new(256 << 20) else { return };
     Case { command: "MSET k@+$", context: Context::Repeated, ..reads_of_many_keys(4, 5000, 100, 100) }.run(&group);

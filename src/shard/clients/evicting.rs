@@ -1,5 +1,6 @@
 //! Client eviction: closes the node's largest clients when all clients together exceed `maxmemory-clients`, or when the
-//! headroom is short. In the second case, a client must hold memory and have stalled, unless the shortage is fatal.
+//! headroom is short. In the second case, a client must hold memory and be in the way, unless the shortage is fatal.
+//! It is in the way if it has stalled, or if it reads slowly while even the smallest work must wait.
 //!
 //! The shard that notices the excess asks all shards for their largest clients, and then has them closed.
 //!
@@ -23,7 +24,9 @@ use crate::pubsub::Registry;
 use crate::runtime::{Core, ExecutorId, SocketId, unsent_bytes};
 use crate::session::client::{Client, Connection};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS, STALLED_MS};
+use crate::shard::limits::{
+    CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS, MIN_CREDIT_BYTES, STALLED_MS,
+};
 use crate::shard::mesh::tasks::on_each;
 use crate::shard::pipeline::admission::acl::loggable_line;
 use crate::shard::server::describe_connection;
@@ -38,8 +41,33 @@ const MIN_CLOSED_BYTES: usize = 16 << 10;
 enum Excess {
     /// All clients together may exceed `maxmemory-clients`.
     Total { limit: usize },
-    /// The headroom of `size` lacks `bytes`. Only a fatal shortage closes clients that make progress.
-    Headroom { size: usize, bytes: usize, is_fatal: bool },
+    /// The headroom of `size` lacks `bytes`.
+    Headroom { size: usize, bytes: usize, urgency: Urgency },
+}
+
+/// The severity of a shortage, which decides the clients that may be closed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// Small work continues. Only stalled clients are closed.
+    Low,
+    /// Clients wait, and not even the least credit is free. Slow readers are closed too.
+    Starved,
+    /// The kernel may soon kill the node. Any client is closed.
+    Fatal,
+}
+
+impl Urgency {
+    #[cold]
+    fn of(env: &Env, headroom: Headroom) -> Urgency {
+        let has_waiters = env.shared.clients.totals.waiting_bytes.load(Ordering::Relaxed) > 0;
+        if headroom.is_fatal() {
+            Urgency::Fatal
+        } else if has_waiters && headroom.is_critical() && !headroom.grants(MIN_CREDIT_BYTES) {
+            Urgency::Starved
+        } else {
+            Urgency::Low
+        }
+    }
 }
 
 impl Excess {
@@ -47,7 +75,8 @@ impl Excess {
     fn find(env: &Env, memory: &ClientMemory) -> Option<Excess> {
         let bytes = memory.headroom.shortage(memory.wanted_bytes());
         if bytes > 0 {
-            return Some(Excess::Headroom { size: memory.headroom.bytes, bytes, is_fatal: memory.headroom.is_fatal() });
+            let urgency = Urgency::of(env, memory.headroom);
+            return Some(Excess::Headroom { size: memory.headroom.bytes, bytes, urgency });
         }
         let limit = memory.limits.total;
         (limit > 0 && env.shared.clients.totals.bytes.load(Ordering::Relaxed) > limit)
@@ -66,10 +95,17 @@ impl Excess {
         }
     }
 
-    fn may_close(self, client: &Client, is_stalled: bool) -> bool {
+    fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64) -> bool {
+        let output = &client.output;
+        let reads_slowly = output.sending_bytes > 0 && now_ms.abs_diff(output.send_began_ms) >= CLOSABLE_AFTER_MS;
+        is_stalled(io, client, now_ms)
+            || reads_slowly && matches!(self, Excess::Headroom { urgency, .. } if urgency >= Urgency::Starved)
+    }
+
+    fn may_close(self, client: &Client, is_in_the_way: bool) -> bool {
         let is_spared = match self {
             Excess::Total { .. } => client.session.no_evict,
-            Excess::Headroom { is_fatal, .. } => !is_fatal && !is_stalled,
+            Excess::Headroom { urgency, .. } => urgency < Urgency::Fatal && !is_in_the_way,
         };
         !is_spared && !client.disconnected && client.replica_handover.is_none()
     }
@@ -101,7 +137,7 @@ struct Candidate {
     bytes: usize,
     shard: ExecutorId,
     socket: SocketId,
-    /// Whether it still makes progress, so that stalled clients are closed first.
+    /// Whether it is not in the way, and so is closed last.
     is_active: bool,
 }
 
@@ -111,8 +147,8 @@ struct Survey {
     bytes: usize,
     /// The size of the largest client that counts, even if it may not be closed.
     largest: usize,
-    /// The size of the stalled clients that are large enough to be closed.
-    stalled: usize,
+    /// The size of the clients that are in the way, and large enough to be closed.
+    in_the_way: usize,
     candidates: Vec<Candidate>,
 }
 
@@ -128,12 +164,12 @@ fn survey_clients(
     for connection in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
         let bytes = excess.bytes_of(registry, connection);
         let client = &mut connection.client;
-        let is_stalled = bytes >= MIN_CLOSED_BYTES && is_stalled(io, client, now_ms);
+        let is_in_the_way = bytes >= MIN_CLOSED_BYTES && excess.is_in_the_way(io, client, now_ms);
         survey.bytes += bytes;
         survey.largest = survey.largest.max(bytes);
-        survey.stalled += if is_stalled { bytes } else { 0 };
-        if excess.may_close(client, is_stalled) {
-            let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled;
+        survey.in_the_way += if is_in_the_way { bytes } else { 0 };
+        if excess.may_close(client, is_in_the_way) {
+            let is_active = matches!(excess, Excess::Headroom { .. }) && !is_in_the_way;
             survey.candidates.push(Candidate { bytes, shard: env.id, socket: client.socket, is_active });
         }
     }
@@ -146,12 +182,12 @@ fn survey_clients(
 fn choose(excess: Excess, surveys: Vec<Survey>) -> Vec<Candidate> {
     let all: usize = surveys.iter().map(|survey| survey.bytes).sum();
     let largest = surveys.iter().map(|survey| survey.largest).max().unwrap_or(0);
-    let stalled: usize = surveys.iter().map(|survey| survey.stalled).sum();
+    let in_the_way: usize = surveys.iter().map(|survey| survey.in_the_way).sum();
     let (mut left, min_bytes) = match excess {
         Excess::Total { limit } => (all.saturating_sub(limit), 0),
         // Closing clients cannot make up for memory that no client holds.
         Excess::Headroom { bytes, .. } if bytes > 2 * all => return Vec::new(),
-        Excess::Headroom { bytes, .. } if stalled > largest => (bytes, MIN_CLOSED_BYTES),
+        Excess::Headroom { bytes, .. } if in_the_way > largest => (bytes, MIN_CLOSED_BYTES),
         // Nor can a few small clients make up for a large one.
         Excess::Headroom { bytes, .. } => (bytes, (largest / 2).max(MIN_CLOSED_BYTES)),
     };
@@ -234,7 +270,7 @@ impl ClientMemory {
             counters,
             io,
             connection,
-            Excess::Headroom { size: self.headroom.bytes, bytes: 0, is_fatal: true },
+            Excess::Headroom { size: self.headroom.bytes, bytes: 0, urgency: Urgency::Fatal },
         );
     }
 
@@ -267,8 +303,8 @@ impl Shard {
     /// Closes a chosen client, unless it has left, become exempt or freed most of its memory meanwhile.
     fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
         let Some(connection) = self.clients.get_mut(socket) else { return };
-        let is_stalled = is_stalled(io, &mut connection.client, self.env.now.steady_ms);
-        if excess.may_close(&connection.client, is_stalled)
+        let is_in_the_way = excess.is_in_the_way(io, &mut connection.client, self.env.now.steady_ms);
+        if excess.may_close(&connection.client, is_in_the_way)
             && excess.bytes_of(self.pubsub.registry(), connection) > bytes / 2
         {
             self.with_connection(socket, |shard, connection| {
@@ -315,7 +351,7 @@ mod tests {
         let survey = |sizes: &&[usize]| Survey {
             bytes: sizes.iter().sum(),
             largest: sizes[0],
-            stalled: sizes.iter().sum(),
+            in_the_way: sizes.iter().sum(),
             candidates: sizes.iter().map(|&bytes| Candidate { bytes, shard: 0, socket, is_active: false }).collect(),
         };
         let exempt = Survey { bytes: exempt_bytes, largest: exempt_bytes, ..Survey::default() };
@@ -333,7 +369,7 @@ mod tests {
     #[test]
     fn clients_are_closed_for_headroom_only_where_that_helps() {
         let shards: &[&[usize]] = &[&[3 << 20, 1 << 20], &[4 << 20]];
-        let lack = |bytes| Excess::Headroom { size: 0, bytes, is_fatal: false };
+        let lack = |bytes| Excess::Headroom { size: 0, bytes, urgency: Urgency::Low };
         assert_eq!(chosen(lack(1), 0, shards), [4 << 20]);
         assert_eq!(chosen(lack(5 << 20), 0, shards), [4 << 20, 3 << 20]);
         assert_eq!(chosen(lack(1), 4 << 20, &[&[1 << 16; 100]]), [1 << 16]);

@@ -151,6 +151,7 @@ impl OutputSender<'_> {
         }
         client.output.sending_bytes = out.len();
         client.output.sent_ms = self.env.now.steady_ms;
+        client.output.send_began_ms = self.env.now.steady_ms;
         self.metrics.stats.counters.writes_processed += 1;
         io.send_quietly(client.socket, out);
         if client.paused_by.has(PauseReason::ENDING) {
