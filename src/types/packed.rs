@@ -60,6 +60,21 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Returns the hash of the item's text.
+    #[inline]
+    pub(crate) fn hash_text(self) -> u64 {
+        super::dict::hash(self.text(&mut [0; _]))
+    }
+
+    /// Orders two items by their texts.
+    #[inline]
+    pub(crate) fn cmp_text(self, other: Item<'_>) -> std::cmp::Ordering {
+        match (self, other) {
+            (Item::Str(text), Item::Str(other)) => text.cmp(other),
+            _ => self.text(&mut [0; _]).cmp(other.text(&mut [0; _])),
+        }
+    }
+
     /// Returns the length of the item's text.
     #[inline]
     pub fn text_len(self) -> usize {

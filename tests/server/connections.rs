@@ -493,7 +493,7 @@ fn out_of_descriptors() {
         let mut server = Server::basalt(&["--shards", shards, "--maxclients", "100"]);
         let mut conn = server.conn();
         assert_eq!(conn.cmd("PING"), pong());
-        let open = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
+        let open = proc::open_files(server.pid()).len() as u64;
         proc::limit_open_files(server.pid(), open + 5);
         // An accept uses the limit that was in force when it was armed.
         let port = crate::common::free_port();

@@ -21,8 +21,7 @@ fn with_shards(shards: &str) -> Launch {
 }
 
 fn rings(server: &Server) -> usize {
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().flatten();
-    descriptors.filter(|fd| fs::read_link(fd.path()).is_ok_and(|to| to.ends_with("anon_inode:[io_uring]"))).count()
+    proc::open_files(server.pid()).iter().filter(|file| *file == "anon_inode:[io_uring]").count()
 }
 
 fn grow(conn: &mut Conn, shards: u64) {
@@ -126,7 +125,7 @@ fn a_limit_of_open_files_refuses_more_shards_at_each_descriptor() {
     let _clients: Vec<Conn> = (0..60).map(|_| server.conn()).collect();
     wait_until("all are connected", || info_number(&mut conn, "connected_clients") == 61);
     conn.ok("CONFIG SET maxclients 1");
-    let open = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
+    let open = proc::open_files(server.pid()).len() as u64;
     for free in 0..10 {
         proc::limit_open_files(server.pid(), open + free);
         let refused = conn.cmd("CONFIG SET shards 3").text();

@@ -7,7 +7,6 @@ use crate::commands::options::int;
 use crate::commands::room::Room;
 use crate::keyspace::{KeyView, Kind, ValueError};
 use crate::resp::{Args, Writer};
-use crate::types::dict::hash;
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, SetRef};
@@ -174,9 +173,8 @@ struct Seen<'k>(HashTable<Item<'k>>);
 impl<'k> Seen<'k> {
     /// Adds a member, and returns whether it is new.
     fn insert(&mut self, member: Item<'k>) -> bool {
-        let hash_of = |member: &Item<'_>| hash(member.text(&mut [0; _]));
-        let is_same = |other: &Item<'_>| other.text(&mut [0; _]) == member.text(&mut [0; _]);
-        let Entry::Vacant(place) = self.0.entry(hash_of(&member), is_same, hash_of) else { return false };
+        let is_same = |other: &Item<'_>| other.cmp_text(member).is_eq();
+        let Entry::Vacant(place) = self.0.entry(member.hash_text(), is_same, |it| it.hash_text()) else { return false };
         place.insert(member);
         true
     }
