@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::cgroup::ControlGroup;
 use crate::common::conn::encode;
-use crate::common::{Conn, Rng, Server, info_number, raise_open_files, sized, wait_until};
+use crate::common::{Conn, Rng, Server, info_number, proc, raise_open_files, sized, wait_until};
 
 const MIB: usize = 1 << 20;
 const SAMPLE: usize = 24;
@@ -424,6 +424,22 @@ fn a_union_of_many_sets_is_not_copied() {
     let Some(group) = ControlGroup::new(256 << 20) else { return };
     let command = "SUNION k k k k k k k k k other";
     Case { setup: "SADD k @$", command, ..reads_of_many_keys(4, 3000, 2000, 16) }.run(&group);
+}
+
+#[test]
+fn a_difference_needs_no_memory_for_the_subtracted_sets() {
+    let server = Server::basalt(&["--shards", "1"]);
+    let mut conn = server.conn();
+    let fill =
+        "for i = 1, 2000 do local m = {} for j = 1, 500 do m[j] = i * 500 + j end redis.call('SADD', i, unpack(m)) end";
+    conn.argv(&["EVAL", fill, "0"]);
+    conn.ok(&(0..1500).fold("SADD first".to_owned(), |line, member| format!("{line} -{member}")));
+    let before = proc::peak_rss(server.pid());
+    assert_eq!(
+        conn.ok(&(1..=2000).fold("SDIFF first".to_owned(), |line, key| format!("{line} {key}"))).items().len(),
+        1500
+    );
+    assert!(proc::peak_rss(server.pid()) < before + 16 * MIB as u64);
 }
 
 #[test]

@@ -178,6 +178,12 @@ impl<'k> Seen<'k> {
         place.insert(member);
         true
     }
+
+    /// Removes a member, and returns whether it was there.
+    fn remove(&mut self, member: Item<'_>) -> bool {
+        let found = self.0.find_entry(member.hash_text(), |other| other.cmp_text(member).is_eq());
+        found.map(|entry| entry.remove()).is_ok()
+    }
 }
 
 /// SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]. The count is exact with APPROX too.
@@ -288,9 +294,13 @@ impl<'k> Difference<'k> {
 pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1, args.len() - 1)?;
     if difference.should_subtract_from_copy() {
-        let mut seen = Seen::default();
-        difference.others.iter().flat_map(|set| set.iter()).for_each(|member| _ = seen.insert(member));
-        write_all(&mut ctx.out, difference.from.iter().filter(|member| seen.insert(*member)));
+        let mut kept = Seen::default();
+        difference.from.iter().for_each(|member| _ = kept.insert(member));
+        let mut others = difference.others.iter().flat_map(|set| set.iter());
+        while let Some(member) = others.next().filter(|_| !kept.0.is_empty()) {
+            kept.remove(member);
+        }
+        write_all(&mut ctx.out, difference.from.iter().filter(|member| kept.remove(*member)));
     } else {
         write_all(&mut ctx.out, difference.members());
     }
