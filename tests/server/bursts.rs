@@ -395,6 +395,13 @@ fn a_slow_reader_gives_way_when_small_work_starves() {
     std::thread::scope(|scope| {
         let start = |mut watcher: Conn| scope.spawn(move || watcher.send_raw(watch).and_then(|()| watcher.read_raw()));
         let watchers: Vec<_> = (0..20).map(|_| start(server.conn())).collect();
+        let mut small = server.conn();
+        let mget = case.words("MGET none@", 0, 0..500);
+        scope.spawn(move || {
+            while info_number(&mut small, "evicted_clients") == 0 {
+                assert!(!small.argv(&mget).is_error())
+            }
+        });
         wait_until("the reader is closed", || {
             _ = reader.read(&mut [0; 64 << 10]);
             std::thread::sleep(Duration::from_millis(20));
@@ -403,6 +410,27 @@ fn a_slow_reader_gives_way_when_small_work_starves() {
         watchers.into_iter().for_each(|watcher| _ = watcher.join().unwrap().unwrap());
     });
     send_small_requests(&mut conn);
+}
+
+#[test]
+fn small_blocks_do_not_wait_for_slow_readers() {
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let case = reads_of_many_keys(4, 1000, 5000, 1);
+    let (server, _) = case.start(&group);
+    let mut readers = [(); 10].map(|()| TcpStream::connect(("127.0.0.1", server.port)).unwrap());
+    for reader in &mut readers {
+        socket2::SockRef::from(&*reader).set_recv_buffer_size(32 << 10).unwrap();
+        reader.write_all(&encode(&case.words("MGET k@", 0, 0..1000))).unwrap();
+        reader.set_nonblocking(true).unwrap();
+    }
+    std::thread::scope(|scope| {
+        let small = scope.spawn(|| (0..20).for_each(|_| send_small_requests(&mut server.conn())));
+        // No reader gets as far as the end of its reply.
+        wait_until("the small requests are served", || {
+            readers.iter_mut().for_each(|reader| _ = reader.read(&mut [0; 500]));
+            small.is_finished()
+        });
+    });
 }
 
 #[test]

@@ -28,6 +28,7 @@ use super::memory::ClientMemory;
 use crate::base::resident;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Headroom;
+use crate::resp::SMALL_REPLY_BYTES;
 use crate::runtime::limits::FIRST_RECEIVE_BYTES;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::session::client::{Client, Connection, Input, PauseReason};
@@ -101,12 +102,14 @@ struct Waiter {
 
 impl Waiter {
     /// Returns whether the pass would let the work finish without endangering the node.
-    fn fits(&self, env: &Env, headroom: Headroom) -> bool {
+    fn fits(&self, env: &Env, pass: &Pass, headroom: Headroom) -> bool {
         let fits = match self.need {
             // An unfinished request frees its memory only by finishing.
             Need::Input { value_bytes, .. } if value_bytes == 0 || self.need.is_long_request() => true,
-            // Its reply is probably far below its bound, so it does not wait for slow readers.
-            Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => !headroom.is_critical(),
+            // Its reply is probably small, so it waits for readers only after one such reply was not.
+            Need::Unrepeatable if self.bytes <= MAX_PROMPT_CREDIT_BYTES => {
+                !headroom.is_critical() || !headroom.is_fatal() && !is_recent(env, &pass.large_unmeasured_ms)
+            }
             // Most entries are freed when their command ends, so they do not wait for slow readers either.
             Need::Entries | Need::EntriesInFlight if headroom.admits_value(self.bytes) => true,
             _ => headroom.admits_oldest(self.bytes),
@@ -169,9 +172,22 @@ pub(super) struct Pass {
     is_taken: AtomicBool,
     /// The highest claim of any shard, or 0. Shards renew their claims in each tick.
     claim: AtomicU64,
+    /// When a holder's unmeasured reply last turned out to be large.
+    large_unmeasured_ms: AtomicU64,
+    /// When a client was last found to have waited [`CLOSABLE_AFTER_MS`] for the least credit.
+    starved_ms: AtomicU64,
+}
+
+fn is_recent(env: &Env, time_ms: &AtomicU64) -> bool {
+    env.now.steady_ms.abs_diff(time_ms.load(Relaxed)) < CLOSABLE_AFTER_MS
 }
 
 impl Pass {
+    /// Returns whether even the least credit has recently been overdue.
+    pub(super) fn is_starved(&self, env: &Env) -> bool {
+        is_recent(env, &self.starved_ms)
+    }
+
     fn shard_of_oldest_waiter(&self) -> Option<ExecutorId> {
         let claim = self.claim.load(Relaxed);
         (claim > 0).then_some(usize::from(!claim as u16))
@@ -252,7 +268,11 @@ impl CreditQueue {
                 .get_mut(holder.socket)
                 .is_some_and(|it| holder.keeps_pass(it, headroom, io, env.now.steady_ms, is_paused))
         };
-        if self.holder.take_if(is_done).is_some() {
+        if let Some(PassHolder { socket, need, .. }) = self.holder.take_if(is_done) {
+            let has_large_reply = clients.get(socket).is_some_and(|client| client.output_bytes() > SMALL_REPLY_BYTES);
+            if has_large_reply && matches!(need, Need::Unrepeatable) {
+                pass.large_unmeasured_ms.store(env.now.steady_ms, Relaxed);
+            }
             pass.is_taken.store(false, Release);
             if let Some(shard) = pass.shard_of_oldest_waiter().filter(|shard| *shard != env.id && *shard < env.shards())
             {
@@ -280,6 +300,9 @@ impl CreditQueue {
         self.resume_waiters(env, headroom, clients, batches, io);
         self.claim_pass(env, pass, headroom);
         let overdue = self.waiters.iter().take_while(|waiter| now_ms.abs_diff(waiter.since_ms) >= CLOSABLE_AFTER_MS);
+        if overdue.clone().any(|waiter| waiter.bytes <= MIN_CREDIT_BYTES) {
+            pass.starved_ms.store(now_ms, Relaxed);
+        }
         let oldest_bytes = overdue.clone().next().map_or(0, |waiter| waiter.bytes.min(headroom.bytes));
         self.overdue_bytes =
             overdue.map(|waiter| 2 * waiter.bytes).sum::<usize>().min(headroom.half()).max(oldest_bytes);
@@ -292,7 +315,7 @@ impl CreditQueue {
 
     /// Renews this shard's claim. Returns its first waiter that fits, if no other shard has an older one.
     fn claim_pass(&mut self, env: &Env, pass: &Pass, headroom: Headroom) -> Option<Waiter> {
-        let first = self.waiters.iter().find(|waiter| waiter.fits(env, headroom)).copied();
+        let first = self.waiters.iter().find(|waiter| waiter.fits(env, pass, headroom)).copied();
         let claim = first.map_or(0, |first| !(first.since_ms << u16::BITS | env.id as u64));
         if claim != self.claim {
             _ = pass.claim.compare_exchange(self.claim, 0, Relaxed, Relaxed);

@@ -50,7 +50,7 @@ enum Excess {
 enum Urgency {
     /// Small work continues. Only stalled clients are closed.
     Low,
-    /// Clients wait, and not even the least credit is free. Slow readers are closed too.
+    /// A request has waited for the least credit for a second, and still none is free. Slow readers are closed too.
     Starved,
     /// The kernel may soon kill the node. Any client is closed.
     Fatal,
@@ -59,10 +59,10 @@ enum Urgency {
 impl Urgency {
     #[cold]
     fn of(env: &Env, headroom: Headroom) -> Urgency {
-        let has_waiters = env.shared.clients.totals.waiting_bytes.load(Ordering::Relaxed) > 0;
+        let is_starved = env.shared.clients.totals.request_pass.is_starved(env);
         if headroom.is_fatal() {
             Urgency::Fatal
-        } else if has_waiters && headroom.is_critical() && !headroom.grants(MIN_CREDIT_BYTES) {
+        } else if is_starved && headroom.is_critical() && !headroom.grants(MIN_CREDIT_BYTES) {
             Urgency::Starved
         } else {
             Urgency::Low
