@@ -33,6 +33,7 @@ impl Address {
 /// Parses the value of `sentinel peers`: `HOST[:PORT]`, separated by commas.
 pub(super) fn parse_peers(text: &str) -> Option<Vec<Address>> {
     let parse = |text: &str| {
+        let text = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
         let address = match (text.parse::<SocketAddr>(), text.split_once(':')) {
             (Ok(socket), _) => Address::new(&socket.ip().to_string(), socket.port()),
             (_, Some((host, port))) if text.parse::<IpAddr>().is_err() => Address::new(host, port.parse().ok()?),

@@ -15,7 +15,7 @@ use super::address::Address;
 use super::group::{Group, Settings};
 use super::info::Role;
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Owner, Pending};
+use super::link::{LinkId, Owner, Pending};
 use super::planned::{ABANDONED_MS, HandOver, Request};
 use super::restart::Restart;
 use super::{Action, Level, Sentinel};
@@ -286,7 +286,7 @@ impl Sentinel {
 
     fn promote(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
-        if self.are_redis_sentinels_ready(group) && self.send_replica_of(&group.settings, promoted, None) {
+        if self.are_redis_sentinels_ready(group) && self.send_replica_of(group, promoted, None) {
             self.instance_event(Level::Notice, "+failover-state-wait-promotion", group, promoted, "");
             self.enter(group, Stage::WaitPromotion);
             self.request_promoted_info(group);
@@ -361,18 +361,19 @@ impl Sentinel {
             return self.crash();
         }
         self.instance_event(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
-        if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
-            // Rewrite the promoted node's configuration file, which still describes a replica.
-            self.request(promoted.link, &[group.settings.command_name("CONFIG"), "REWRITE"], Pending::Ignored);
-        }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
         self.queue_client_reconfig_script(group, "leader", &from, &to);
         // Announce before any CLIENT KILL. The kill also disconnects other Sentinels, and a Redis Sentinel that has
         // just reconnected waits a second before it connects again.
+        let link = promoted.link;
         self.announce(group);
+        if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
+            // The node has taken over by itself. Its clients and its configuration file still take it for a replica.
+            self.send_role_change(&group.settings, link, None);
+        }
         // Demote the old primary too. If it is stalled, it receives the command when it resumes, before it can accept
         // any write.
-        self.send_replica_of(&group.settings, &group.primary, Some(&to));
+        self.send_replica_of(group, &group.primary, Some(&to));
         self.end_pause(group);
     }
 
@@ -398,7 +399,7 @@ impl Sentinel {
             if replica.reconf == Reconf::No
                 && may_be_copied
                 && moving < group.settings.parallel_syncs as usize
-                && self.send_replica_of(&group.settings, &group.replicas[&name], Some(&target))
+                && self.send_replica_of(group, &group.replicas[&name], Some(&target))
             {
                 moving += 1;
                 if let Some(replica) = group.replicas.get_mut(&name) {
@@ -408,12 +409,11 @@ impl Sentinel {
             }
         }
         let is_late = self.clock.is_due(group.failover.stage_since + group.settings.failover_timeout_ms);
-        let names = &self.names;
         let is_done = |replica: &Instance| {
             // The new primary may also be listed as a replica under a second name. That entry counts as done.
             replica.reconf == Reconf::Done
                 || replica.down_since.is_some()
-                || names.same_address(&replica.address, &target)
+                || self.is_new_primary(group, replica, &target)
         };
         // If the new primary is down, this failover ends only at its timeout. The next failover can start after that.
         if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
@@ -435,7 +435,7 @@ impl Sentinel {
         for name in group.replicas.keys().cloned().collect::<Vec<_>>() {
             let replica = &group.replicas[&name];
             let is_sent = replica.is_promoted || replica.reconf != Reconf::No;
-            if !is_sent && self.send_replica_of(&group.settings, replica, Some(target)) {
+            if !is_sent && self.send_replica_of(group, replica, Some(target)) {
                 self.instance_event(Level::Notice, "+slave-reconf-sent-be", group, &group.replicas[&name], "");
             }
         }
@@ -483,25 +483,37 @@ impl Sentinel {
     /// Makes a node replicate `target`, or become a primary if `target` is `None`. The node also rewrites its
     /// configuration and disconnects its clients, which then look up the primary again. Returns whether the commands
     /// were sent.
-    pub(super) fn send_replica_of(&mut self, settings: &Settings, node: &Instance, target: Option<&Address>) -> bool {
-        if target.is_some_and(|target| self.names.same_address(&node.address, target)) {
+    pub(super) fn send_replica_of(&mut self, group: &Group, node: &Instance, target: Option<&Address>) -> bool {
+        if target.is_some_and(|target| self.is_new_primary(group, node, target)) {
             return false;
         }
+        let settings = &group.settings;
         let link = node.link;
         let (host, port) = match target {
             Some(target) => (self.names.announced_host(target), target.port.to_string()),
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
-        let client = settings.command_name("CLIENT");
         if node.report.is_failing_over {
             // The node refuses role changes until its FAILOVER ends. Kill its clients first, so that their paused
             // writes do not run after the abort.
-            self.request(link, &[client, "KILL", "TYPE", "normal"], Pending::Ignored);
+            self.request(link, &[settings.command_name("CLIENT"), "KILL", "TYPE", "normal"], Pending::Ignored);
             self.request(link, &[settings.command_name("FAILOVER"), "ABORT"], Pending::Ignored);
         }
+        self.send_role_change(settings, link, Some(&[settings.command_name("SLAVEOF"), &host, &port]))
+    }
+
+    /// Whether `node` is the current primary, which is at `target`. A node may be listed under several addresses.
+    fn is_new_primary(&self, group: &Group, node: &Instance, target: &Address) -> bool {
+        self.names.same_address(&node.address, target)
+            || node.run_id.is_some() && node.run_id == group.current_primary().run_id
+    }
+
+    /// Sends a block that closes a node's clients and saves its role, after the command that changes it, if any.
+    fn send_role_change(&mut self, settings: &Settings, link: LinkId, change: Option<&[&str]>) -> bool {
+        let client = settings.command_name("CLIENT");
         let commands: [&[&str]; 6] = [
             &[settings.command_name("MULTI")],
-            &[settings.command_name("SLAVEOF"), &host, &port],
+            change.unwrap_or_default(),
             &[client, "KILL", "TYPE", "normal"],
             &[client, "KILL", "TYPE", "pubsub"],
             // CONFIG REWRITE comes after the kills. Basalt keeps serving during its fsync, and clients that connect
@@ -509,7 +521,7 @@ impl Sentinel {
             &[settings.command_name("CONFIG"), "REWRITE"],
             &[settings.command_name("EXEC")],
         ];
-        commands.iter().all(|words| self.request(link, words, Pending::Ignored))
+        commands.iter().filter(|words| !words.is_empty()).all(|words| self.request(link, words, Pending::Ignored))
     }
 
     /// Records `address` as the group's primary. The old primary becomes a replica, now or when it returns.

@@ -37,6 +37,11 @@ impl Sentinel {
             Some(false) => self.register_sentinel(&hello.group, &hello.run_id, &hello.sentinel),
         }
         self.with_group(&hello.group, |machine, group| {
+            // The Sentinel may have been found under another form of the address that it announces.
+            if let Some(known) = group.sentinels.get_mut(&hello.run_id).filter(|it| it.address != hello.sentinel) {
+                known.address = hello.sentinel.clone();
+                machine.unsaved = true;
+            }
             machine.learn_epoch(group, hello.epoch.max(hello.config_epoch));
             if hello.config_epoch > group.config_epoch {
                 machine.on_claim(group, &hello.run_id, &hello.primary, hello.config_epoch);

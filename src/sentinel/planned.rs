@@ -264,7 +264,7 @@ impl Sentinel {
                 self.cancel_hand_over(group, "the primary does not pause writes, and has replica-read-only no");
             }
             HandOver::Fenced if has_all && !is_hopeless => {
-                self.send_replica_of(&group.settings, replica, None);
+                self.send_replica_of(group, replica, None);
                 group.failover.hand_over = Some(HandOver::Promoting);
                 self.request_promoted_info(group);
             }

@@ -350,7 +350,7 @@ impl Sentinel {
             && is_recent;
         is_sane
             && self.is_turn(group, name)
-            && self.send_replica_of(&group.settings, &group.replicas[name], Some(&group.primary.address))
+            && self.send_replica_of(group, &group.replicas[name], Some(&group.primary.address))
     }
 
     /// Returns whether it is this Sentinel's turn to reconfigure a node. All Sentinels notice a misconfiguration at

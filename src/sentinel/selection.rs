@@ -241,7 +241,7 @@ impl Sentinel {
 
     /// Makes the old primary, which has become a replica, a primary again.
     fn restore_primary(&mut self, group: &mut Group) {
-        if self.send_replica_of(&group.settings, &group.primary, None) {
+        if self.send_replica_of(group, &group.primary, None) {
             // Raise the configuration epoch. An unreachable Sentinel may know of a failover to another node, and the
             // newer epoch stops it from demoting this primary again.
             group.config_epoch = group.failover.epoch;

@@ -130,7 +130,7 @@ fn check_config_file_is_writable(config: &Config) -> Result<(), String> {
 
 /// Returns the directives without duplicates. Directives from the command line or an included file are saved into the
 /// configuration file, so they appear twice at the next start. The later line wins as usual, except that the primary's
-/// address comes from the saved file.
+/// address comes from the saved file. Lines of `peers` add up, within that file and outside it.
 fn deduplicate(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> {
     let is_saved = |line: &SentinelLine| matches!(&line.origin, LineOrigin::File(path) if Some(path.as_path()) == file);
     let mut kept: Vec<SentinelLine> = Vec::new();
@@ -145,9 +145,17 @@ fn deduplicate(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> 
                 copy_address(&mut line.words, &earlier.words);
             }
         }
-        kept.push(line);
+        let is_same_list = |earlier: &&mut SentinelLine| is_saved(earlier) == is_saved(&line) && lists_peers(earlier);
+        match kept.iter_mut().rfind(is_same_list).filter(|_| lists_peers(&line)) {
+            Some(earlier) => earlier.words[1] += &format!(",{}", line.words[1]),
+            None => kept.push(line),
+        }
     }
     kept.into_iter().map(|line| line.words).collect()
+}
+
+fn lists_peers(line: &SentinelLine) -> bool {
+    matches!(&line.words[..], [name, peers] if name.eq_ignore_ascii_case("peers") && !peers.is_empty())
 }
 
 /// Whether both lines monitor the same group, or rename the same command.

@@ -237,6 +237,56 @@ fn a_planned_failover_loses_nothing() {
     assert_eq!(primary.conn().argv(&exists), Reply::Int(kept.len() as i64), "acknowledged writes are lost");
 }
 
+#[test]
+fn a_planned_failover_closes_the_clients_of_the_promoted_node() {
+    let nodes = group(&[Kind::Basalt(1), Kind::Basalt(1)], &[]);
+    let sentinels = Sentinels::of([OWN; 3], &nodes[0], &[&nodes[1]], "");
+    let mut client = nodes[1].conn();
+    client.ok("ROLE");
+    sentinels.fail_over();
+    sentinels.wait_for_primary(&nodes[1]);
+    assert!(client.closed());
+}
+
+#[test]
+fn a_node_with_two_addresses_is_not_made_to_follow_itself() {
+    let mut nodes = group(&[Kind::Basalt(1), Kind::Basalt(1)], &[("bind", "127.0.0.1 127.0.0.2")]);
+    let (old, new) = (nodes[0].port, nodes[1].port);
+    let lines = format!(
+        "sentinel monitor group 127.0.0.1 {old} 1\nsentinel down-after-milliseconds group 1000\n\
+         sentinel known-replica group 127.0.0.1 {new}\nsentinel known-replica group 127.0.0.2 {new}"
+    );
+    let sentinel = Node::start_sentinel(OWN, &lines);
+    wait_until("both addresses have answered", || {
+        let replicas = sentinel.conn().ok("SENTINEL REPLICAS group").items();
+        replicas.iter().filter(|entry| entry.get("master-link-status").is_some_and(|it| it.text() == "ok")).count() == 2
+    });
+    nodes[0].kill();
+    wait_up_to(FAILOVER_TIMEOUT, "the failover ends", || sentinel.log().contains("+switch-master"));
+    assert!(!sentinel.log().contains("+slave-reconf-sent"), "{}", sentinel.log());
+    assert_eq!(nodes[1].info().text("role"), "master");
+}
+
+#[test]
+fn listed_peers_add_up_and_keep_their_announced_names() {
+    let nodes = group(&[Kind::Basalt(1)], &[]);
+    let lines = format!(
+        "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel announce-ip localhost\n\
+         sentinel monitor group 127.0.0.1 {} 2",
+        nodes[0].port
+    );
+    let first = Node::start_sentinel(OWN, &format!("{lines}\nsentinel peers [::1]"));
+    let peers = format!("sentinel peers 127.0.0.1:{0}\nsentinel peers [::1]:{0}", first.port);
+    let second = Node::start_sentinel(OWN, &format!("{lines}\n{peers}"));
+    let listed = |sentinel: &Node| sentinel.conn().ok("SENTINEL CONFIG GET peers").items()[1].text();
+    assert_eq!(listed(&first), "[::1]:26379");
+    assert_eq!(listed(&second), format!("127.0.0.1:{0},[::1]:{0}", first.port));
+    wait_until("the announced name is listed", || {
+        let others = second.conn().ok("SENTINEL SENTINELS group").items();
+        others.first().and_then(|other| other.get("ip")).is_some_and(|host| host.text() == "localhost")
+    });
+}
+
 /// The replica is paused and lacks a write.
 #[test]
 fn a_planned_failover_that_cannot_finish_is_cancelled() {
