@@ -24,10 +24,12 @@ fn assert_error(reply: Reply, part: &str) {
     assert!(reply.is_error() && reply.text().contains(part), "no '{part}' in {reply:?}");
 }
 
-/// Returns the port of the primary that a Sentinel names.
+/// Returns the port of the primary that a Sentinel names, or `None` if it closes the connection or is electing.
 fn named_port(conn: &mut Conn) -> Option<u16> {
-    let reply = conn.cmd("SENTINEL get-master-addr-by-name g");
+    conn.send(&["SENTINEL", "get-master-addr-by-name", "g"]).unwrap();
+    let reply = conn.read().inspect_err(|error| assert!(is_gone(error), "{error}")).ok()?;
     assert!(!reply.is_nil(), "go-redis takes a null for a missing key");
+    assert!(!reply.is_error() || reply.text().starts_with("MASTERDOWN"), "Predis passes on {reply:?}");
     (!reply.is_error()).then(|| reply.items()[1].text().parse().unwrap())
 }
 
@@ -208,12 +210,11 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     group.wait_for_field(old, "group_state", "no-quorum");
     // The close shows that the ports' thread has the new state too.
     assert!(rueidis.closed());
-    assert_eq!(named_port(&mut conn), None);
+    assert_eq!(named_port(&mut sentinel(&group, old)), None);
     assert_eq!(field(&conn.ok("SENTINEL master g"), "flags"), "s_down,o_down,master,disconnected");
     assert_error(conn.cmd("SENTINEL ckquorum g"), "NOQUORUM");
     assert_error(conn.cmd("SENTINEL failover g"), "NOGOODSLAVE");
-    assert_error(conn.cmd("SENTINEL get-master-addr-by-name g"), "NOQUORUM");
-    assert_error(conn.cmd("SENTINEL sentinels g"), "NOQUORUM");
+    assert!(closes_on(sentinel(&group, old), &["SENTINEL", "sentinels", "g"]));
     assert!(conn.ok("SENTINEL get-master-addr-by-name other").is_nil());
     assert!(field(&conn.ok("SENTINEL masters").items()[0], "flags").contains("o_down"));
     assert!(conn.ok("INFO").text().contains("status=odown"));
@@ -294,7 +295,7 @@ fn connections_requests_and_subscriptions_are_limited() {
     let mut conns: Vec<Conn> = (0..8).map(|_| sentinel(&group, 0)).collect();
     conns.iter_mut().for_each(|conn| assert_eq!(conn.cmd("PING"), pong()));
     assert_error(sentinel(&group, 0).read().unwrap(), "max number of clients");
-    assert_eq!(named_port(&mut conns[0]), None);
+    assert_eq!(named_port(&mut conns[7]), None);
 
     let channels: Vec<String> = (0..129).map(|number| number.to_string()).collect();
     assert_error(conns[0].cmd(&format!("SUBSCRIBE {}", channels.join(" "))), "at most 128 subscriptions");

@@ -124,7 +124,7 @@ impl Sentinel {
             session.end_caching();
         }
         match name {
-            _ if self.fails_handshake(session, name) => return Ok(Step::Quit),
+            _ if self.sends_away(env, session, name, args) => return Ok(Step::Quit),
             "ping" => ping(args, only_listens, out)?,
             "hello" => hello(env, session, args, out)?,
             "auth" => auth(env, session, args).map(|()| out.ok())?,
@@ -162,10 +162,16 @@ impl Sentinel {
     }
 
     /// Whether a command closes the connection, so that the client tries its next Sentinel.
-    fn fails_handshake(&self, session: &Session, command: &str) -> bool {
-        // A script that starts the members in turn may wait for each one. PING must pass for liveness probes.
-        let is_handshake = command == "hello" && !self.topology.is_forming();
-        is_handshake && session.subscriptions() == 0 && self.topology.is_cut_off()
+    fn sends_away(&self, env: &Env, session: &Session, command: &str, args: &Args<'_>) -> bool {
+        let is_discovery = match command {
+            // A script that starts the members in turn may wait for each one. PING must pass for liveness probes.
+            "hello" => !self.topology.is_forming(),
+            "sentinel|get-master-addr-by-name" | "sentinel|get-primary-addr-by-name" | "sentinel|sentinels" => {
+                args.opt(2) == Some(env.status.name.as_bytes())
+            }
+            _ => false,
+        };
+        is_discovery && session.subscriptions() == 0 && self.topology.is_cut_off()
     }
 
     /// Runs COMMAND, whose reply can be a thousand times as long as the request.

@@ -4,10 +4,11 @@
 //! the group in a Sentinel's terms.
 //!
 //! A member that is cut off sends its clients to the next Sentinel. No single signal does that for all of them:
-//! - HELLO and PING close the connection. Lettuce moves on only after a failed handshake, and redis-py would pass an
-//!   error reply on to the application.
-//! - SENTINEL GET-MASTER-ADDR-BY-NAME fails. Jedis and Redisson would follow a stale address.
-//! - SENTINEL SENTINELS fails. Redisson would forget the members flagged as down, and node-redis would stay here.
+//! - HELLO closes the connection. Lettuce moves on only after a failed handshake, and redis-py would pass an error
+//!   reply on to the application.
+//! - So does SENTINEL GET-MASTER-ADDR-BY-NAME. Jedis and Redisson would follow a stale address, and Predis and redis-rb
+//!   would pass an error on.
+//! - So does SENTINEL SENTINELS. Redisson would forget the members flagged as down, and node-redis would stay here.
 //! - SENTINEL MASTERS answers, with the flags that redis-py checks.
 //! - Subscribers stay, unless they need a close to move on. After a close Jedis sleeps for 5 s, and node-redis gives up
 //!   after 16 s, so both could miss the return of the majority.

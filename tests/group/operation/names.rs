@@ -84,8 +84,9 @@ fn a_group_and_its_ports_fail_over_without_names() {
         for member in group.others(old) {
             Conn::open(group[member].spare_port).ok("INCR writes");
             wait_until("the Sentinel port names the new primary", || {
-                let reply = Conn::open(group[member].sentinel_port).cmd("SENTINEL GET-MASTER-ADDR-BY-NAME g");
-                format!("{reply:?}").contains(&format!("member-{new}.test"))
+                let mut conn = Conn::open(group[member].sentinel_port);
+                let reply = conn.send(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "g"]).and_then(|()| conn.read());
+                reply.is_ok_and(|reply| format!("{reply:?}").contains(&format!("member-{new}.test")))
             });
         }
         assert_eq!(group[new].conn().ok("GET writes").text(), "2", "{fault}");
