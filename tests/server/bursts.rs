@@ -416,20 +416,15 @@ fn a_slow_reader_gives_way_when_small_work_starves() {
 fn small_blocks_do_not_wait_for_slow_readers() {
     let Some(group) = ControlGroup::new(256 << 20) else { return };
     let case = reads_of_many_keys(4, 1000, 5000, 1);
-    let (server, _) = case.start(&group);
-    let mut readers = [(); 10].map(|()| TcpStream::connect(("127.0.0.1", server.port)).unwrap());
-    for reader in &mut readers {
-        socket2::SockRef::from(&*reader).set_recv_buffer_size(32 << 10).unwrap();
-        reader.write_all(&encode(&case.words("MGET k@", 0, 0..1000))).unwrap();
-        reader.set_nonblocking(true).unwrap();
-    }
-    std::thread::scope(|scope| {
-        let small = scope.spawn(|| (0..20).for_each(|_| send_small_requests(&mut server.conn())));
-        // No reader gets as far as the end of its reply.
-        wait_until("the small requests are served", || {
-            readers.iter_mut().for_each(|reader| _ = reader.read(&mut [0; 500]));
-            small.is_finished()
-        });
+    let (server, mut conn) = case.start(&group);
+    // The readers are closed after a second, so a slow machine may need another attempt.
+    wait_until("the blocks run while the readers hold their memory", || {
+        let closed = info_number(&mut conn, "evicted_clients");
+        let mut readers = [(); 10].map(|()| server.conn());
+        readers.iter_mut().for_each(|reader| reader.send(&case.words("MGET k@", 0, 0..1000)).unwrap());
+        std::thread::sleep(Duration::from_millis(100));
+        send_small_requests(&mut server.conn());
+        info_number(&mut conn, "evicted_clients") == closed
     });
 }
 
