@@ -614,6 +614,10 @@ directives! {
         ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),
     /// Port on which any member leads to the current primary. Connections close if that one fails. 0 disables it.
     group_primary_port: u16 = ("group-primary-port", [], PORT, "0", Start, Group),
+    /// Milliseconds for which a primary forwards its clients after a hand-over, before it closes them. More than 7000
+    /// applies only to clients of `group-primary-port`.
+    group_forwarding_time: u64 =
+        ("group-forwarding-time", [], Kind::Number { min: 0, max: 315_360_000_000 }, "7000", Runtime, Group),
     /// Whether a change of users on a group's primary reaches all members, and in a cluster all groups. After the first
     /// change, the group's users replace those of the configuration. All members need the same value.
     group_replicate_acl: bool = ("group-replicate-acl", [], Kind::YesNo, "no", Start, Group),

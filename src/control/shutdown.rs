@@ -154,9 +154,8 @@ impl ControlExecutor {
             }
             return;
         }
-        let has_primary_port = self.env.config.group_primary_port != 0;
         let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave())
-            || self.group.as_mut().is_some_and(|group| group.begin_exit(!how.now, has_primary_port));
+            || self.group.as_mut().is_some_and(|group| group.begin_exit(!how.now));
         self.shutdown.register(Shutdown { fails_over, ..how }, answer);
         if !fails_over {
             self.stop_writers(io);

@@ -154,7 +154,7 @@ impl Registry {
         }
     }
 
-    /// Registers a body that is known to compile.
+    /// Registers a body. A shard compiles it at its first use.
     pub(super) fn add(&self, body: &[u8], retention: Retention) -> Arc<Script> {
         let (sha, body) = (hex(Sha1::digest(body).into()), Arc::from(body));
         let scripts = &mut *lock(&self.scripts);
@@ -179,6 +179,11 @@ impl Registry {
     /// Caches a body that SCRIPT LOAD has accepted on a member of the group.
     pub(crate) fn keep(&self, body: &[u8]) -> Sha {
         self.add(body, Retention::UntilFlush).sha
+    }
+
+    /// Caches the body of an EVAL that another member runs.
+    pub(crate) fn keep_evictable(&self, body: &[u8]) {
+        self.add(body, Retention::Evictable);
     }
 
     fn make_room(&self, Scripts { by_sha, evictable, bytes }: &mut Scripts) {

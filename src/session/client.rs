@@ -177,8 +177,8 @@ pub(crate) struct Identity {
     /// The ID of the former primary that has opened the connection, for a client whose login it has checked itself.
     pub delegated_by: Option<NonZeroU64>,
     pub purpose: Purpose,
-    /// Whether the client came through the primary port and has been forwarded. Its forwarding has no time limit.
-    pub is_resident: bool,
+    /// Whether this member of a group has told the client that it is a replica.
+    pub was_told_replica: bool,
     /// Whether a command that may write has been forwarded for it since this member was last the primary.
     pub has_forwarded_write: bool,
     /// Whether the client has given the login of a member of the group (`acl/member.rs`).
@@ -432,7 +432,7 @@ impl Client {
             ends,
             unix_path: unix_path.map(Box::from),
             is_forwarded: false,
-            is_resident: false,
+            was_told_replica: false,
             has_forwarded_write: false,
             delegated_by: None,
             purpose: Purpose::ThisNode,

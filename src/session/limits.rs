@@ -26,3 +26,5 @@ pub(crate) const MAX_FORWARDED_COMMANDS: usize = 256;
 pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 10;
 /// The scans that a forwarded client may have in progress. Continuing an older one closes the client.
 pub const MAX_OPEN_CURSORS: usize = 64;
+/// The scripts that a forwarded client's link remembers having carried. An older one is sent again.
+pub(crate) const MAX_SENT_SCRIPTS: usize = 128;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS};
+use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS, MAX_SENT_SCRIPTS};
 use crate::base::swarm::threshold;
 use crate::resp::framing::Framer;
 use crate::resp::write_command;
@@ -74,6 +74,8 @@ pub(crate) struct Upstream {
     pub has_caching_flag: bool,
     /// The primary's cursors that the client has yet to continue. Any other may be from another node.
     pub cursors: VecDeque<u64>,
+    /// The digests of the latest scripts that the link has carried.
+    scripts: VecDeque<Box<[u8]>>,
 }
 
 impl Upstream {
@@ -94,6 +96,16 @@ impl Upstream {
         }
     }
 
+    /// Returns whether the link has yet to carry a script, and records that it does now.
+    pub(crate) fn note_script(&mut self, sha: &[u8]) -> bool {
+        let is_new = !self.scripts.iter().any(|sent| sent.eq_ignore_ascii_case(sha));
+        if is_new {
+            self.scripts.truncate(MAX_SENT_SCRIPTS - 1);
+            self.scripts.push_front(sha.into());
+        }
+        is_new
+    }
+
     /// Whether the client's next command depends on this session.
     pub(crate) fn has_state(&self) -> bool {
         self.in_multi || self.is_watching || self.has_broken_watch || self.has_caching_flag
@@ -103,5 +115,17 @@ impl Upstream {
     pub(crate) fn is_full(&self) -> bool {
         self.owed.len() >= threshold!(MAX_FORWARDED_COMMANDS)
             || !self.owed.is_empty() && self.request_bytes >= MAX_FORWARDED_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_remembers_its_latest_scripts() {
+        let mut upstream = Upstream::default();
+        assert!((0..=MAX_SENT_SCRIPTS).all(|sha| upstream.note_script(&sha.to_be_bytes())));
+        assert!(!upstream.note_script(&1_usize.to_be_bytes()) && upstream.note_script(&0_usize.to_be_bytes()));
     }
 }

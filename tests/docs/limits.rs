@@ -545,8 +545,13 @@ fn groups() -> Table {
         )
         .row(
             "time that a primary [forwards](group-operations.md#hand-over-on-purpose) after its hand-over",
-            format!("{} s, or {} s before an exit", shard::FORWARDING_MS / 1000, shard::EXIT_FORWARDING_MS / 1000),
-            "Idle clients are closed. A second later, busy ones are closed after their outstanding replies. Active clients of a primary port stay.",
+            format!(
+                "{}; at most {} s on the ordinary port, and {} s before an exit",
+                directive("group-forwarding-time"),
+                shard::FORWARDING_MS / 1000,
+                shard::EXIT_FORWARDING_MS / 1000
+            ),
+            "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies.",
         )
         .row(
             "unfinished scans of a forwarded client",

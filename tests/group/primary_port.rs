@@ -112,13 +112,14 @@ fn read_invalidation(conn: &mut Conn) -> Reply {
 }
 
 #[test]
-fn used_connections_follow_the_primary_for_good() {
-    let mut group = start(&[("group-timeout", "5000"), ("shards", "2")]);
+fn connections_follow_the_primary_while_a_long_forwarding_time_lasts() {
+    let mut group = start(&[("group-timeout", "5000"), ("shards", "2"), ("group-forwarding-time", "3600000")]);
     let first = group.settle();
     let [second, third] = [1, 2].map(|step| (first + step) % 3);
     let mut conns = [first, second, third].map(|member| through(&group, member));
-    let [mut unused, mut watcher, mut blocked, mut cache, mut admin] = [(); 5].map(|()| through(&group, first));
-    for conn in conns.iter_mut().chain([&mut unused, &mut watcher, &mut admin]) {
+    let [mut watcher, mut blocked, mut cache, mut admin] = [(); 4].map(|()| through(&group, first));
+    let mut ordinary = group[first].conn();
+    for conn in conns.iter_mut().chain([&mut ordinary, &mut watcher, &mut admin]) {
         conn.ok("SELECT 1");
     }
     cache.ok("HELLO 3");
@@ -130,7 +131,7 @@ fn used_connections_follow_the_primary_for_good() {
     for conn in conns.iter_mut().chain([&mut watcher, &mut cache, &mut admin]) {
         conn.ok("PING");
     }
-    assert!(unused.closed());
+    assert!(ordinary.closed());
     std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS));
     assert_eq!(admin.ok("SCAN 0").items()[0].text(), "0");
     admin.send(&["SHUTDOWN"]).unwrap();
@@ -161,12 +162,56 @@ fn used_connections_follow_the_primary_for_good() {
     assert_eq!(blocked.read().unwrap().items()[1].text(), "a");
     wait_until("no chain of links remains", || !group[third].conn().ok("CLIENT LIST").text().contains(" db=1 "));
     let address = cache.local_address();
-    wait_until("the primary can close an idle client", || {
+    cache.send(&["PING"]).unwrap();
+    wait_until("the primary can close a forwarded client", || {
         group[second].conn().ok(&format!("CLIENT KILL ADDR {address}")).int() == 1
     });
     cache.read_to_end().unwrap();
     group[second].kill();
     assert!(conns.iter_mut().all(Conn::closed));
+}
+
+#[test]
+fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
+    let group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "500")]);
+    let old = group.settle();
+    let new = (old + 1) % 3;
+    let [mut busy, mut blocked] = [new, old].map(|member| through(&group, member));
+    blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
+    group.wait_for_field(old, "blocked_clients", "1");
+    let mut count = busy.ok("INCR n").int();
+    make_primary(&group, new);
+    wait_until("the busy client is closed", || {
+        let reply = busy.send(&["INCR", "n"]).and_then(|()| busy.read());
+        reply.map(|reply| count = reply.int()).is_err()
+    });
+    assert_eq!(blocked.read_to_end().unwrap(), b"");
+    let mut conn = through(&group, new);
+    assert_eq!(conn.ok("GET n").text(), count.to_string());
+    conn.ok("RPUSH jobs a");
+    assert_eq!(conn.ok("LLEN jobs").int(), 1);
+}
+
+#[test]
+fn a_link_carries_a_script_once_and_the_next_link_has_it_too() {
+    let group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "3600000")]);
+    let first = group.settle();
+    let mut conn = through(&group, first);
+    conn.ok("PING");
+    make_primary(&group, (first + 1) % 3);
+    let script = format!("--{}\nreturn redis.call('INCR', 'n')", "x".repeat(1 << 20));
+    let sha = conn.argv(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", &script]).text();
+    assert_eq!(conn.argv(&["EVAL", &script, "0"]).int(), 1);
+    let last = (first + 2) % 3;
+    make_primary(&group, last);
+    let call = format!("EVALSHA {sha} 0");
+    conn.ok("MULTI");
+    conn.ok(&call);
+    assert_eq!(conn.ok("EXEC").items()[0].int(), 2);
+    let received_bytes = || crate::common::info_number(&mut group[last].conn(), "total_net_input_bytes");
+    let before = received_bytes();
+    (3..23).for_each(|count| assert_eq!(conn.ok(&call).int(), count));
+    assert!(received_bytes() < before + (3 << 20));
 }
 
 /// Connects a client that has a key in its cache.
@@ -193,13 +238,13 @@ fn assert_emptied_and_closed(mut cache: Conn) {
 
 #[test]
 fn caches_are_emptied_when_any_member_on_their_way_stops() {
-    let mut group = start(&[("group-timeout", "5000")]);
+    let mut group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "3600000")]);
     let old = group.settle();
     let [new, relaying] = [1, 2].map(|step| (old + step) % 3);
-    let mut residents = [old, new, relaying].map(|member| cache_through(&group, member));
+    let mut forwarded = [old, new, relaying].map(|member| cache_through(&group, member));
     make_primary(&group, new);
-    residents.iter_mut().for_each(refill);
-    let [on_old, through_new, through_relaying] = residents;
+    forwarded.iter_mut().for_each(refill);
+    let [on_old, through_new, through_relaying] = forwarded;
     for (member, mut caches) in [(relaying, vec![through_relaying]), (old, vec![on_old, through_new]), (new, vec![])] {
         caches.push(cache_through(&group, member));
         assert!(group[member].stop().success());

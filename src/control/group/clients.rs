@@ -3,10 +3,11 @@
 use std::mem::replace;
 
 use crate::base::clock;
+use crate::config::Config;
 use crate::control::order_all;
 use crate::group::Orders;
 use crate::observe::group::GroupStatus;
-use crate::shard::limits::{EXIT_FORWARDING_MS, FORWARDING_MS};
+use crate::shard::limits::EXIT_FORWARDING_MS;
 use crate::shard::orders::Order;
 use crate::shard::{PrimaryView, ShardIo, Window};
 
@@ -19,19 +20,28 @@ pub(super) struct ClientFeed {
     /// The number of shards that have it.
     shards: usize,
     has_handed_over: bool,
-    is_replica: bool,
 }
 
 impl ClientFeed {
-    pub(super) fn publish(&mut self, io: &mut ShardIo, orders: &Orders, status: &GroupStatus, is_exiting: bool) {
+    pub(super) fn publish(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        orders: &Orders,
+        status: &GroupStatus,
+        is_exiting: bool,
+    ) {
         let now_ms = clock::steady_ms();
         let mut window = self.published.window;
         let has_just_handed_over =
             !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
         if has_just_handed_over {
-            window = Window { began_ms: now_ms, end_ms: now_ms + FORWARDING_MS };
+            window = Window { began_ms: now_ms, end_ms: now_ms + config.group_forwarding_time };
         }
-        self.is_replica = status.primary.as_ref().is_some_and(|primary| *primary != status.address);
+        if now_ms >= window.short().end_ms && !status.gateways.contains(&status.address) {
+            // The member has been removed, or a primary has failed.
+            window.end_ms = window.end_ms.min(now_ms);
+        }
         if is_exiting {
             window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
         }
@@ -42,7 +52,6 @@ impl ClientFeed {
             changed_ms,
             gateways: status.gateways.clone(),
             window,
-            keeps_residents: !is_exiting && status.gateways.contains(&status.address),
             own_id: own.map_or(self.published.own_id, |member| member.id),
             down: status.members.iter().filter(|member| !member.is_up).map(|member| member.id).collect(),
         };
@@ -52,14 +61,6 @@ impl ClientFeed {
         }
         if has_just_handed_over {
             order_all(io, || Order::HandedOver);
-        }
-    }
-
-    /// Gives a former primary's remaining clients the grace period for their last replies.
-    pub(super) fn begin_exit(&mut self) {
-        let window = &mut self.published.window;
-        if self.is_replica && *window != Window::default() && self.published.keeps_residents {
-            window.end_ms = window.end_ms.max(clock::steady_ms());
         }
     }
 

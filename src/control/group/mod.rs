@@ -271,12 +271,9 @@ impl GroupSide {
     }
 
     /// Announces a shutdown. Returns whether it must wait for a hand-over, or for the clients after one.
-    pub(super) fn begin_exit(&mut self, hands_over: bool, has_primary_port: bool) -> bool {
+    pub(super) fn begin_exit(&mut self, hands_over: bool) -> bool {
         self.needs_step = true;
         self.machine.begin_exit(hands_over);
-        if hands_over && has_primary_port {
-            self.clients.begin_exit();
-        }
         !self.machine.may_exit() || hands_over && self.clients.is_forwarding()
     }
 
@@ -359,7 +356,7 @@ impl ControlExecutor {
         let orders = machine.orders();
         plane.update_shards(io, &self.env, orders);
         let status = machine.status();
-        group.clients.publish(io, orders, &status, self.shutdown.is_pending());
+        group.clients.publish(io, &self.env.config, orders, &status, self.shutdown.is_pending());
         plane.update_pause(io, &mut self.barriers, orders);
         if group.catalog.step(io, &self.env.shared.scripting.registry, machine, links, now_ms) {
             plane.update_role(io, orders, machine.id(), &mut self.primary.machine, &mut self.replica);

@@ -8,8 +8,10 @@
 //! - If a link fails, its client is closed. An unanswered command may have run.
 //! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after its window, such a client is closed.
 
+use std::net::Shutdown;
 use std::time::Instant;
 
+use socket2::SockRef;
 use tracing::{debug, warn};
 
 use super::places::parse_cursor;
@@ -130,6 +132,14 @@ impl Failover {
             return is_in_time;
         }
         self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
+        let waits_to_leave = client.paused_by.has(PauseReason::DISMISSED) && client.paused_by.has(PauseReason::BLOCKED);
+        if waits_to_leave
+            && self.links.net.pending_bytes(link.socket) == 0
+            && let Some(fd) = io.borrow_fd(link.socket)
+        {
+            // The primary then drops the blocked command and closes the link, after any reply that it has already built.
+            _ = SockRef::from(&fd).shutdown(Shutdown::Write);
+        }
         if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
             io.stop_receiving(link.socket);
             self.needs_check = true;

@@ -6,11 +6,9 @@
 //! |---|---|
 //! | while this primary resigns | Its commands wait (`resigning.rs`). |
 //! | within the [`Window`] after a hand-over | They go to the successor (`routing.rs`, `links.rs`). A cluster answers MOVED. |
-//! | afterwards, if it is a *resident* | They go to whichever member is the primary. |
 //! | on any other member that does not serve as the primary | It is closed. |
 //!
-//! A resident is a client of the primary port that was forwarded within the window. Nothing would ever make it move by
-//! itself, and no moment is safe for closing it.
+//! A promoted member closes the clients that it has told that it is a replica, so that they ask again.
 //!
 //! Invariants
 //! - A command is sent to the successor only if it has not run here, and at most once.
@@ -25,12 +23,12 @@ mod routing;
 
 use std::num::NonZeroU64;
 
-use super::limits::{FORWARDING_GRACE_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
+use super::limits::{FORWARDING_GRACE_MS, FORWARDING_MS, IDLE_BEFORE_CLOSE_MS, MIN_CONNECTION_MS, STALE_ADDRESS_MS};
 use super::pipeline::{Request, Step};
 use super::replication::Replication;
 use super::{Env, Shard, ShardIo};
-use crate::commands::Flags;
 use crate::commands::traits::CombinedFlags;
+use crate::commands::{Flags, Server};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
@@ -46,7 +44,10 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    const ENDLESS: Window = Window { began_ms: 0, end_ms: u64::MAX / 2 };
+    /// Returns the part for the clients that can find the primary by themselves, or that a link serves only in part.
+    pub(crate) fn short(self) -> Window {
+        Window { end_ms: self.end_ms.min(self.began_ms + FORWARDING_MS), ..self }
+    }
 
     /// Returns the time from which no further command is forwarded.
     pub(crate) fn deadline_ms(self) -> u64 {
@@ -64,8 +65,6 @@ pub(crate) struct PrimaryView {
     /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
     pub gateways: Vec<String>,
     pub window: Window,
-    /// Whether this member is one of the gateways, and does not exit.
-    pub keeps_residents: bool,
     pub own_id: u64,
     /// The IDs of the other members that do not answer.
     pub down: Vec<u64>,
@@ -90,7 +89,7 @@ impl Failover {
 
     /// Whether this member has just handed over, so that clients may still mistake it for the primary.
     pub(super) fn has_just_handed_over(&self, env: &Env) -> bool {
-        !env.leads_group() && env.now.steady_ms < self.view.window.end_ms
+        !env.leads_group() && env.now.steady_ms < self.view.window.short().end_ms
     }
 
     /// Whether a new client can reach the primary through this member.
@@ -135,11 +134,7 @@ impl Failover {
 
     /// Returns the time in which a client's commands are forwarded.
     fn window_of(&self, env: &Env, client: &Client) -> Window {
-        if client.identity.is_resident && self.view.keeps_residents && may_reside(env, client) {
-            Window::ENDLESS
-        } else {
-            self.view.window
-        }
+        if is_fully_forwarded(env, client) { self.view.window } else { self.view.window.short() }
     }
 
     /// Begins to end a client's session on another member if the primary has changed again, or if the client has only read
@@ -158,33 +153,10 @@ impl Failover {
         }
     }
 
-    /// Whether nothing is left to check until the view changes or the client acts.
-    fn is_settled_resident(&self, env: &Env, client: &Client) -> bool {
-        let link = client.upstream.as_ref().and_then(|upstream| upstream.link.as_ref());
-        self.window_of(env, client) == Window::ENDLESS
-            && link.is_some_and(|link| link.greeting_replies == 0)
-            && !client.paused_by.has(PauseReason::DISMISSED)
-    }
-
-    /// Whether an idle resident should get a link, so that the primary lists it and can close it.
-    fn lacks_link(&self, env: &Env, Connection { input, client }: &Connection) -> bool {
-        let is_idle = input.is_empty() && !client.paused_by.any() && !is_owed_reply(client);
-        is_idle
-            && client.upstream.is_none()
-            && client.session.user().is_some()
-            && !env.leads_group()
-            && self.window_of(env, client) == Window::ENDLESS
-    }
-
     /// Returns whether a client that needs another member should be closed now.
-    fn is_time_to_leave(&self, env: &Env, Connection { input, client }: &Connection) -> bool {
-        let now_ms = env.now.steady_ms;
+    fn is_time_to_leave(&self, env: &Env, connection: &Connection) -> bool {
+        let client = &connection.client;
         let window = self.window_of(env, client);
-        let is_idle = input.is_empty()
-            && !client.paused_by.any()
-            && !is_owed_reply(client)
-            && !client.upstream.as_ref().map_or(client.session.modes.in_multi, |upstream| upstream.in_multi)
-            && now_ms >= client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS;
         // A replica delivers published messages, but not all keyspace events, and the primary does not count them.
         // A subscriber misses the least if it reconnects while the publishers are still held.
         let misses_events = client.subscribed
@@ -192,8 +164,7 @@ impl Failover {
             && client.identity.connected_ms <= window.began_ms
             && self.view.primary.is_some();
         let end_ms = if misses_events { self.view.changed_ms } else { window.end_ms };
-        now_ms >= client.identity.connected_ms + MIN_CONNECTION_MS
-            && now_ms >= if is_idle { end_ms } else { window.deadline_ms() }
+        is_time_to_close(env, connection, end_ms, window.deadline_ms())
     }
 
     /// Dismisses the clients whose time is up, and schedules a check of all links. Call it periodically.
@@ -204,14 +175,14 @@ impl Failover {
         }
         self.links.check_timeouts(io);
         // Until the group has settled, a client of unknown purpose may yet subscribe.
-        self.needs_check = self.view.primary.is_none() || self.has_just_handed_over(env);
+        self.needs_check = !self.is_settled(env);
         for connection in clients.iter_mut() {
             let client = &mut connection.client;
             if self.is_orphan(client) {
                 self.dismiss(client);
             }
             let is_early = self.view.primary.is_none()
-                || client.identity.connected_ms < self.view.changed_ms.max(self.view.window.end_ms);
+                || client.identity.connected_ms < self.view.changed_ms.max(self.view.window.short().end_ms);
             let needs_primary = match client.identity.purpose {
                 Purpose::ThisNode => false,
                 Purpose::Unknown => client.subscribed && is_early,
@@ -219,13 +190,25 @@ impl Failover {
             };
             let is_leaving = client.upstream.is_some() || client.paused_by.has(PauseReason::DISMISSED);
             if is_leaving || needs_primary && !env.serves_as_primary() {
-                self.needs_check |= !self.is_settled_resident(env, client);
+                self.needs_check = true;
                 self.mark_due(client.socket);
                 if needs_primary && self.is_time_to_leave(env, connection) {
                     self.dismiss(&mut connection.client);
                 }
+            } else if client.identity.was_told_replica && env.serves_as_primary() && client.replica_handover.is_none() {
+                self.needs_check = true;
+                if is_time_to_close(env, connection, 0, self.view.changed_ms + FORWARDING_GRACE_MS) {
+                    self.dismiss(&mut connection.client);
+                }
             }
         }
+    }
+
+    /// Whether the clients have had time to learn which member is the primary.
+    fn is_settled(&self, env: &Env) -> bool {
+        self.view.primary.is_some()
+            && env.now.steady_ms >= self.view.changed_ms + STALE_ADDRESS_MS
+            && !self.has_just_handed_over(env)
     }
 
     /// Returns which node a client that connects to the ordinary port now has come for.
@@ -233,18 +216,36 @@ impl Failover {
         if env.config.group.is_none() {
             return Purpose::ThisNode;
         }
-        let is_settled = self.view.primary.is_some()
-            && env.now.steady_ms >= self.view.changed_ms + STALE_ADDRESS_MS
-            && !self.has_just_handed_over(env);
         let imports = env.config.imports_from.is_some() && env.config.imports_from == replication.primary;
         if env.serves_as_primary() {
             Purpose::Primary
-        } else if is_settled || imports {
+        } else if self.is_settled(env) || imports {
             Purpose::ThisNode
         } else {
             Purpose::Unknown
         }
     }
+}
+
+/// Records whether a command reports this member as a replica. Some libraries then ask only once a minute.
+#[inline]
+pub(super) fn note_role_query(env: &Env, client: &mut Client, server: Server) {
+    if matches!(server, Server::Info | Server::Role | Server::Hello) && env.config.group.is_some() {
+        // Cluster clients follow redirections, and the node's own tools are pinned.
+        client.identity.was_told_replica |=
+            !env.serves_as_primary() && !env.config.cluster_enabled && !client.placement.pinned.get();
+    }
+}
+
+/// Returns whether to close a client that may be closed from `idle_ms` on while it is idle, and from `busy_ms` on anyway.
+fn is_time_to_close(env: &Env, Connection { input, client }: &Connection, idle_ms: u64, busy_ms: u64) -> bool {
+    let now_ms = env.now.steady_ms;
+    let is_idle = input.is_empty()
+        && !client.paused_by.any()
+        && !is_owed_reply(client)
+        && !client.upstream.as_ref().map_or(client.session.modes.in_multi, |upstream| upstream.in_multi)
+        && now_ms >= client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS;
+    now_ms >= client.identity.connected_ms + MIN_CONNECTION_MS && now_ms >= if is_idle { idle_ms } else { busy_ms }
 }
 
 /// A session that another member forwards counts too. That member decides when it ends.
@@ -254,7 +255,7 @@ fn uses_primary_port(env: &Env, client: &Client) -> bool {
 }
 
 /// Whether a client has no other way to the primary, and a link can give it all that it gets there.
-fn may_reside(env: &Env, client: &Client) -> bool {
+fn is_fully_forwarded(env: &Env, client: &Client) -> bool {
     uses_primary_port(env, client)
         && !client.subscribed
         && !client.monitor
@@ -291,7 +292,7 @@ impl Shard {
             && (!client.block.watched.is_empty()
                 || needs_other_member && places::has_block_for_primary(&self.env, client));
         // A resigning primary would describe itself as a replica.
-        let asks_role = || matches!(request.command.name, "role" | "info") && may_reside(&self.env, client);
+        let asks_role = || matches!(request.command.name, "role" | "info") && is_fully_forwarded(&self.env, client);
         let is_for_primary = forwards && place.is_some() || places::needs_primary(request.command);
         if !is_for_primary && !uses_data && !ends_block && !asks_role() {
             return None;
@@ -340,9 +341,6 @@ impl Shard {
         due.dedup();
         due.retain(|socket| {
             let is_finished = |shard: &mut Shard, connection: &mut Connection| {
-                if shard.failover.lacks_link(&shard.env, connection) {
-                    shard.begin_forwarding(io, &mut connection.client);
-                }
                 let client = &mut connection.client;
                 // The client may have sent its held commands to the new primary itself.
                 if connection.input.ended && client.upstream.take_if(|upstream| upstream.is_held).is_some() {

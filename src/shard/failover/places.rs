@@ -3,7 +3,7 @@
 //! The primary has the client's MULTI block and watched keys, and checks its permissions. This node keeps its login and
 //! its subscriptions. It also answers INFO and ROLE, with which a client of the ordinary port notices the hand-over.
 
-use super::may_reside;
+use super::is_fully_forwarded;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Command, Flags, Group, Handler, Server};
 use crate::session::client::Client;
@@ -68,12 +68,10 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
         // this node's files, and would be harmed by a close between SAVE and SHUTDOWN NOSAVE.
         "debug" => Some(Place::Nowhere),
         "save" | "bgsave" | "bgrewriteaof" | "sync" if client.identity.has_forwarded_write => Some(Place::Nowhere),
-        _ if !may_reside(env, client) => None,
+        _ if !is_fully_forwarded(env, client) => None,
         _ if command.flags.has(Flags::ADMIN) => Some(Place::Nowhere),
-        // These can end a residency, and a close just after their success would be harder to handle.
-        "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking" if client.identity.is_resident => {
-            Some(Place::Nowhere)
-        }
+        // These can end the forwarding, and a close just after their success would be harder to handle.
+        "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking" => Some(Place::Nowhere),
         "ping" | "echo" | "client|id" | "script|kill" | "function|kill" | "function|stats" => Some(Place::Primary),
         _ => (command.group == Group::Server || is_scan(command)).then_some(Place::Primary),
     }

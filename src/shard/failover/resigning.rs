@@ -1,7 +1,8 @@
 //! Keeps a primary's clients through its hand-over.
 //!
 //! 1. Before writes are paused, new commands wait until those in flight have finished ([`drain`]). The pause would
-//!    otherwise stop some on another shard, from where they cannot be forwarded.
+//!    otherwise stop some on another shard, from where they cannot be forwarded. A client that watches keys may
+//!    continue for most of that time, because its EXEC would fail on the successor.
 //! 2. During the pause, reads are admitted only while the lease lasts. The resignation ends it.
 //! 3. Every admitted command has therefore begun before the resignation, and has seen committed data. If the lease has
 //!    lasted until then, no other primary existed at that time, so the replies may leave however late they are.
@@ -22,7 +23,7 @@ use crate::session::table::ClientTable;
 use crate::session::upstream::{Owed, Purpose};
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::Acknowledged;
-use crate::shard::limits::{HAND_OVER_DRAIN_MS, INPUT_POLL};
+use crate::shard::limits::{HAND_OVER_DRAIN_MS, INPUT_POLL, LAST_WATCH_MS};
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::pipeline::{Request, Step};
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
@@ -54,12 +55,19 @@ impl Resignation {
     /// Makes a command on the primary's data wait, if it must.
     pub(super) fn hold(&mut self, env: &Env, pauses: &Pauses, client: &mut Client) -> Option<Step> {
         let drains = self.drains_until_ms.is_some_and(|until_ms| env.now.steady_ms < until_ms);
-        let waits = drains || pauses.is_held_for(WritePauseReason::Failover) && !env.has_lease();
+        let waits = drains && !self.awaits_watch(env, client)
+            || pauses.is_held_for(WritePauseReason::Failover) && !env.has_lease();
         waits.then(|| {
             client.paused_by.add(PauseReason::SUCCESSOR);
             self.held.push(client.socket);
             Step::Wait
         })
+    }
+
+    /// Whether the drain lets a client finish its WATCH.
+    fn awaits_watch(&self, env: &Env, client: &Client) -> bool {
+        !client.block.watched.is_empty()
+            && self.drains_until_ms.is_some_and(|until_ms| env.now.steady_ms + LAST_WATCH_MS < until_ms)
     }
 
     /// Lets the held clients try again.
@@ -79,7 +87,10 @@ pub(crate) async fn drain(core: &Rc<Core<Shard>>) {
     let is_busy = move |shard: &mut Shard, _: &mut ShardIo| {
         shard.failover.resignation.drains_until_ms = Some(until_ms);
         shard.set_gates();
-        shard.clients.iter().any(|connection| runs_data_command(&shard.env, &connection.client))
+        let Shard { env, clients, failover, .. } = shard;
+        clients
+            .iter()
+            .any(|it| runs_data_command(env, &it.client) || failover.resignation.awaits_watch(env, &it.client))
     };
     while on_all(core, is_busy).await.contains(&true) && clock::steady_ms() < until_ms {
         core.tasks.sleep(INPUT_POLL).await;

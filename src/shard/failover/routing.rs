@@ -4,8 +4,8 @@
 //! - A command runs here only when no reply of the primary is outstanding, so replies stay in order.
 //! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
+use super::Failover;
 use super::places::{self, Place, is_scan, parse_cursor};
-use super::{Failover, may_reside};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
@@ -75,8 +75,8 @@ fn block_argument(args: &Args<'_>, first_key: usize) -> Option<usize> {
     (at < first_key).then_some(at + 1)
 }
 
-/// Queues a command for the primary. EVALSHA takes its script along, because clients assume that a connection keeps the
-/// scripts that it has run.
+/// Queues a command for the primary. Clients assume that a connection keeps the scripts that it has run. So this member
+/// keeps them too, and EVALSHA takes its script along: once per link, and always in a block, which NOSCRIPT would tear.
 fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Owed) {
     let command = env.commands.get(id);
     client.identity.has_forwarded_write |=
@@ -90,16 +90,21 @@ fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Ow
         let request = env.acl_request(id, args, client.session.database);
         client.session.restricted_user().is_none_or(|user| user.check(&request).is_ok())
     };
+    let registry = &env.shared.scripting.registry;
+    if matches!(command.handler, Handler::Server(Server::Eval)) && may_use(id) {
+        registry.keep_evictable(args.get(1));
+    }
     let name = name.filter(|name| may_use(id) && env.commands.find(name).is_some_and(may_use));
-    let body = name.and_then(|_| env.shared.scripting.registry.body_of(args.get(1)));
+    let body = name.and_then(|_| registry.body_of(args.get(1)));
+    let Some(upstream) = &mut client.upstream else { return };
     let mut words = Vec::from_iter(args.iter_from(0));
-    if let (Some(name), Some(body)) = (name, &body) {
+    if let (Some(name), Some(body)) = (name, &body)
+        && (upstream.in_multi || upstream.note_script(args.get(1)))
+    {
         words[0] = name;
         words[1] = body;
     }
-    if let Some(upstream) = &mut client.upstream {
-        upstream.push(&words, owed);
-    }
+    upstream.push(&words, owed);
 }
 
 /// Returns the cursor of a scan, unless the command begins one.
@@ -246,7 +251,6 @@ impl Shard {
                 return false;
             }
         }
-        client.identity.is_resident = may_reside(&self.env, client);
         let is_tracked = has_portable_tracking(client);
         let upstream = client.upstream.insert(Box::default());
         upstream.began_ms = self.env.now.steady_ms;

@@ -120,7 +120,6 @@ pub(super) fn begin_session(
     client.identity.is_member = false;
     client.identity.is_forwarded = true;
     client.identity.delegated_by = Some(member);
-    client.identity.is_resident = true;
     // WAIT must cover the client's writes on the former primary.
     client.wrote = true;
     failover.set_purpose(env, client, Purpose::Primary);

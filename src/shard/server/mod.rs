@@ -65,6 +65,7 @@ use crate::observe::{crash, lolwut};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::shard::failover::note_role_query;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::scripts::check_no_busy_locks;
 
@@ -108,6 +109,7 @@ impl Shard {
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
+        note_role_query(&self.env, client, server);
         match server {
             Server::Eval | Server::EvalSha | Server::Fcall => self.eval(io, client, id, args),
             Server::Script => self.script_command(client, id, args),

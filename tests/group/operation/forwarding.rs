@@ -157,6 +157,42 @@ fn a_block_runs_on_the_old_primary_only_if_each_of_its_commands_would() {
     assert_eq!(texts(group[old].conn().ok("CONFIG GET maxmemory-samples"))[1], "5");
 }
 
+#[test]
+fn a_hand_over_waits_for_an_open_watch() {
+    let group = start(&[]);
+    // A slow machine may need another attempt, because the wait is limited.
+    wait_until("the block runs", || {
+        let old = group.settle();
+        let mut conn = session(&group, "SET lock owner; WATCH lock; GET lock");
+        group[old].conn().ok("FAILOVER");
+        thread::sleep(Duration::from_millis(50));
+        conn.send_raw(b"MULTI\r\nDEL lock\r\nEXEC\r\n").unwrap();
+        let reply = (0..3).map(|_| conn.read()).last().unwrap();
+        group.primary_among(&group.others(old));
+        reply.is_ok_and(|reply| !reply.is_nil())
+    });
+}
+
+#[test]
+fn a_promoted_member_closes_the_clients_that_take_it_for_a_replica() {
+    let mut group = start(&[]);
+    let old = group.settle();
+    let connect = |member: usize| {
+        ["INFO", "ROLE", "HELLO 3", "GET key"].map(|line| {
+            let mut conn = group[member].conn();
+            conn.ok(line);
+            conn
+        })
+    };
+    let mut conns: Vec<_> = group.others(old).into_iter().map(|member| (member, connect(member))).collect();
+    group[old].kill();
+    let new = group.primary_among(&group.others(old));
+    conns.sort_by_key(|(member, _)| *member != new);
+    let [(_, on_new), (_, on_other)] = &mut conns[..] else { unreachable!() };
+    assert!(on_new[..3].iter_mut().all(Conn::closed));
+    on_new[3..].iter_mut().chain(on_other).for_each(|conn| _ = conn.ok("PING"));
+}
+
 /// On `+switch-master`, go-redis closes its connections and repeats their unanswered commands on the new primary.
 #[test]
 fn a_held_command_is_dropped_when_its_client_leaves() {
