@@ -75,7 +75,7 @@ pub(crate) struct Upstream {
     /// The primary's cursors that the client has yet to continue. Any other may be from another node.
     pub cursors: VecDeque<u64>,
     /// The digests of the latest scripts that the link has carried.
-    scripts: VecDeque<Box<[u8]>>,
+    pub scripts: VecDeque<Box<[u8]>>,
 }
 
 impl Upstream {

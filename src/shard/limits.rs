@@ -376,7 +376,7 @@ pub(crate) const SPARE_WITHHELD: usize = 1024;
 
 /// How long a primary that hands over holds new commands, so that those in flight can finish.
 pub(crate) const HAND_OVER_DRAIN_MS: u64 = 250;
-/// The end of that time, in which the clients with a WATCH are held too.
+/// The end of that time, in which the clients with a WATCH are held too. One that has been silent as long is held at once.
 pub(crate) const LAST_WATCH_MS: u64 = 50;
 /// How long it then forwards, unless `group-forwarding-time` says otherwise. Clients that poll for the primary, and load balancers, take up to 6 seconds to notice.
 pub const FORWARDING_MS: u64 = 7000;

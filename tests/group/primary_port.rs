@@ -162,8 +162,7 @@ fn connections_follow_the_primary_while_a_long_forwarding_time_lasts() {
     assert_eq!(blocked.read().unwrap().items()[1].text(), "a");
     wait_until("no chain of links remains", || !group[third].conn().ok("CLIENT LIST").text().contains(" db=1 "));
     let address = cache.local_address();
-    cache.send(&["PING"]).unwrap();
-    wait_until("the primary can close a forwarded client", || {
+    wait_until("the primary can close an idle client", || {
         group[second].conn().ok(&format!("CLIENT KILL ADDR {address}")).int() == 1
     });
     cache.read_to_end().unwrap();
@@ -173,14 +172,24 @@ fn connections_follow_the_primary_while_a_long_forwarding_time_lasts() {
 
 #[test]
 fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
-    let group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "500")]);
+    let mut group = start(&[("group-timeout", "20000"), ("group-forwarding-time", "3600000")]);
     let old = group.settle();
     let new = (old + 1) % 3;
-    let [mut busy, mut blocked] = [new, old].map(|member| through(&group, member));
+    let [mut busy, mut blocked, mut pipeline] = [(); 3].map(|()| through(&group, old));
+    pipeline.ok("PING");
     blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
     group.wait_for_field(old, "blocked_clients", "1");
     let mut count = busy.ok("INCR n").int();
     make_primary(&group, new);
+    pipeline.ok("PING");
+    group[new].pause();
+    pipeline.send_raw(b"INCR late\r\nBLPOP jobs 0\r\n").unwrap();
+    group[old].set("group-forwarding-time", "0");
+    busy.send(&["INCR", "n"]).unwrap();
+    std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS * 3 / 2));
+    group[new].resume();
+    assert_eq!(pipeline.read_to_end().unwrap(), b":1\r\n");
+    count = busy.read().map_or(count, |reply| reply.int());
     wait_until("the busy client is closed", || {
         let reply = busy.send(&["INCR", "n"]).and_then(|()| busy.read());
         reply.map(|reply| count = reply.int()).is_err()
@@ -208,6 +217,7 @@ fn a_link_carries_a_script_once_and_the_next_link_has_it_too() {
     conn.ok("MULTI");
     conn.ok(&call);
     assert_eq!(conn.ok("EXEC").items()[0].int(), 2);
+    assert!(conn.cmd(&format!("EVALSHA {sha} 5")).is_error());
     let received_bytes = || crate::common::info_number(&mut group[last].conn(), "total_net_input_bytes");
     let before = received_bytes();
     (3..23).for_each(|count| assert_eq!(conn.ok(&call).int(), count));

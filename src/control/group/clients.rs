@@ -38,13 +38,15 @@ impl ClientFeed {
         if has_just_handed_over {
             window = Window { began_ms: now_ms, end_ms: now_ms + config.group_forwarding_time };
         }
-        if now_ms >= window.short().end_ms && !status.gateways.contains(&status.address) {
+        let max_ms = if is_exiting {
+            EXIT_FORWARDING_MS.min(config.group_forwarding_time)
+        } else if now_ms >= window.short().end_ms && !status.gateways.contains(&status.address) {
             // The member has been removed, or a primary has failed.
-            window.end_ms = window.end_ms.min(now_ms);
-        }
-        if is_exiting {
-            window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + EXIT_FORWARDING_MS));
-        }
+            0
+        } else {
+            config.group_forwarding_time
+        };
+        window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + max_ms));
         let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
         let own = status.members.iter().find(|member| member.address == status.address);
         let view = PrimaryView {

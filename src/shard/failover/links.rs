@@ -134,10 +134,11 @@ impl Failover {
         self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
         let waits_to_leave = client.paused_by.has(PauseReason::DISMISSED) && client.paused_by.has(PauseReason::BLOCKED);
         if waits_to_leave
+            && upstream.owed.len() == 1
             && self.links.net.pending_bytes(link.socket) == 0
             && let Some(fd) = io.borrow_fd(link.socket)
         {
-            // The primary then drops the blocked command and closes the link, after any reply that it has already built.
+            // The primary then answers the blocked command or drops it, and closes the link. It would drop earlier replies too.
             _ = SockRef::from(&fd).shutdown(Shutdown::Write);
         }
         if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
@@ -171,6 +172,10 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
             }
             link.greeting_replies -= 1;
             continue;
+        }
+        if reply.starts_with(b"-") {
+            // The command may have failed before it loaded its script.
+            upstream.scripts.clear();
         }
         let owed = if reply.starts_with(b">") { Some(Owed::Deliver) } else { upstream.owed.pop_front() };
         match owed.ok_or(UNEXPECTED)? {

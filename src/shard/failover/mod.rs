@@ -153,6 +153,17 @@ impl Failover {
         }
     }
 
+    /// Whether a client that stays beyond the short window should get a link, so that the primary lists it and can close it.
+    fn lacks_link(&self, env: &Env, Connection { input, client }: &Connection) -> bool {
+        let is_idle = input.is_empty() && !client.paused_by.any() && !is_owed_reply(client);
+        let extension = self.view.window.short().end_ms..self.window_of(env, client).end_ms;
+        is_idle
+            && client.upstream.is_none()
+            && client.session.user().is_some()
+            && !env.leads_group()
+            && extension.contains(&env.now.steady_ms)
+    }
+
     /// Returns whether a client that needs another member should be closed now.
     fn is_time_to_leave(&self, env: &Env, connection: &Connection) -> bool {
         let client = &connection.client;
@@ -341,6 +352,9 @@ impl Shard {
         due.dedup();
         due.retain(|socket| {
             let is_finished = |shard: &mut Shard, connection: &mut Connection| {
+                if shard.failover.lacks_link(&shard.env, connection) {
+                    shard.begin_forwarding(io, &mut connection.client);
+                }
                 let client = &mut connection.client;
                 // The client may have sent its held commands to the new primary itself.
                 if connection.input.ended && client.upstream.take_if(|upstream| upstream.is_held).is_some() {

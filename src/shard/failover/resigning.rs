@@ -1,8 +1,8 @@
 //! Keeps a primary's clients through its hand-over.
 //!
 //! 1. Before writes are paused, new commands wait until those in flight have finished ([`drain`]). The pause would
-//!    otherwise stop some on another shard, from where they cannot be forwarded. A client that watches keys may
-//!    continue for most of that time, because its EXEC would fail on the successor.
+//!    otherwise stop some on another shard, from where they cannot be forwarded. A client in the middle of a WATCH
+//!    may continue for most of that time, because its EXEC would fail on the successor.
 //! 2. During the pause, reads are admitted only while the lease lasts. The resignation ends it.
 //! 3. Every admitted command has therefore begun before the resignation, and has seen committed data. If the lease has
 //!    lasted until then, no other primary existed at that time, so the replies may leave however late they are.
@@ -40,6 +40,8 @@ pub(crate) struct Resignation {
     /// Clients with a lower ID have stayed through a hand-over. One may have been between two shards.
     pub first_later_client: u64,
     held: Vec<SocketId>,
+    /// The active clients that watched keys when the drain began, sorted by ID.
+    watchers: Vec<u64>,
 }
 
 impl Resignation {
@@ -47,8 +49,17 @@ impl Resignation {
         self.drains_until_ms.is_some()
     }
 
+    fn begin_drain(&mut self, env: &Env, clients: &ClientTable, until_ms: u64) {
+        self.drains_until_ms = Some(until_ms);
+        let is_active = |client: &&Client| env.now.steady_ms < client.traffic.active_ms + LAST_WATCH_MS;
+        let active = clients.iter().map(|connection| &connection.client).filter(is_active);
+        self.watchers = active.filter(|client| !client.block.watched.is_empty()).map(|client| client.id).collect();
+        self.watchers.sort_unstable();
+    }
+
     pub(crate) fn end_drain(&mut self, env: &Env, clients: &mut ClientTable) {
         self.drains_until_ms = None;
+        self.watchers = Vec::new();
         self.release(env, clients);
     }
 
@@ -67,6 +78,7 @@ impl Resignation {
     /// Whether the drain lets a client finish its WATCH.
     fn awaits_watch(&self, env: &Env, client: &Client) -> bool {
         !client.block.watched.is_empty()
+            && self.watchers.binary_search(&client.id).is_ok()
             && self.drains_until_ms.is_some_and(|until_ms| env.now.steady_ms + LAST_WATCH_MS < until_ms)
     }
 
@@ -85,8 +97,10 @@ pub(crate) async fn drain(core: &Rc<Core<Shard>>) {
     }
     let until_ms = clock::steady_ms() + HAND_OVER_DRAIN_MS;
     let is_busy = move |shard: &mut Shard, _: &mut ShardIo| {
-        shard.failover.resignation.drains_until_ms = Some(until_ms);
-        shard.set_gates();
+        if shard.failover.resignation.drains_until_ms != Some(until_ms) {
+            shard.failover.resignation.begin_drain(&shard.env, &shard.clients, until_ms);
+            shard.set_gates();
+        }
         let Shard { env, clients, failover, .. } = shard;
         clients
             .iter()

@@ -165,11 +165,24 @@ fn a_hand_over_waits_for_an_open_watch() {
         let old = group.settle();
         let mut conn = session(&group, "SET lock owner; WATCH lock; GET lock");
         group[old].conn().ok("FAILOVER");
-        thread::sleep(Duration::from_millis(50));
+        thread::sleep(Duration::from_millis(100));
         conn.send_raw(b"MULTI\r\nDEL lock\r\nEXEC\r\n").unwrap();
         let reply = (0..3).map(|_| conn.read()).last().unwrap();
         group.primary_among(&group.others(old));
         reply.is_ok_and(|reply| !reply.is_nil())
+    });
+}
+
+#[test]
+fn a_hand_over_does_not_wait_for_an_idle_watch() {
+    let group = start(&[]);
+    wait_until("a hand-over with a short timeout succeeds", || {
+        let old = group.settle();
+        let _watcher = session(&group, "WATCH key");
+        thread::sleep(Duration::from_millis(100));
+        group[old].conn().cmd("FAILOVER TIMEOUT 150");
+        thread::sleep(Duration::from_millis(500));
+        group.settle() != old
     });
 }
 
