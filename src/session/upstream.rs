@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn a_link_remembers_its_latest_scripts() {
         let mut upstream = Upstream::default();
-        assert!((0..=MAX_SENT_SCRIPTS).all(|sha| upstream.note_script(&sha.to_be_bytes())));
-        assert!(!upstream.note_script(&1_usize.to_be_bytes()) && upstream.note_script(&0_usize.to_be_bytes()));
+        assert!((0..=MAX_SENT_SCRIPTS).all(|sha| upstream.note_script(sha.to_string().as_bytes())));
+        assert!(!upstream.note_script(b"1") && upstream.note_script(b"0"));
     }
 }
