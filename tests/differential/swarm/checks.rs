@@ -118,11 +118,28 @@ pub(super) fn assert_replicas_are_equal(nodes: &Nodes) {
     }
 }
 
+/// Reads the collections whose elements get short TTLs. A digest includes expired elements until they are removed, and
+/// a node that loads the files leaves them out.
+fn remove_expired_elements(nodes: &Nodes) {
+    // The shortest TTLs must have passed.
+    std::thread::sleep(Duration::from_millis(30));
+    let mut conn = nodes.primary().try_conn().expect("a node");
+    for database in databases(&nodes.primary().info()) {
+        conn.ok(&format!("SELECT {database}"));
+        for number in 0..4 {
+            conn.cmd(&format!("SMEMBERS e{number}"));
+            conn.cmd(&format!("HGETALL h{number}"));
+        }
+    }
+    // The removals reach the stream at the end of their tick.
+    conn.ok("PING");
+    wait_while_replicas_catch_up(nodes);
+}
+
 /// Stops a node, and loads its files into a node with another number of shards.
 pub(super) fn assert_files_are_equal(nodes: &Nodes, rng: &mut Rng) {
     let node = &nodes.all[rng.below(nodes.all.len())];
-    // The shortest TTLs must have passed.
-    std::thread::sleep(Duration::from_millis(30));
+    remove_expired_elements(nodes);
     let before = Data::of(node.try_conn().expect("a node"));
     node.stop(true);
     let appends = if nodes.plan.fsync.is_some() { "yes" } else { "no" };
