@@ -376,9 +376,11 @@ pub(crate) const SPARE_WITHHELD: usize = 1024;
 
 /// How long a primary that hands over holds new commands, so that those in flight can finish.
 pub(crate) const HAND_OVER_DRAIN_MS: u64 = 250;
-/// The end of that time, in which the clients with a WATCH are held too. One that has been silent as long is held at once.
+/// The end of that time, in which the clients with a WATCH are held too. One that has been silent as long is held at
+/// once.
 pub(crate) const LAST_WATCH_MS: u64 = 50;
-/// How long it then forwards, unless `group-forwarding-time` says otherwise. Clients that poll for the primary, and load balancers, take up to 6 seconds to notice.
+/// The longest time that a former primary forwards the clients of its ordinary port, and the default of
+/// `group-forwarding-time`. Clients that poll for the primary, and load balancers, take up to 6 seconds to notice.
 pub const FORWARDING_MS: u64 = 7000;
 /// How long it forwards or redirects before an exit. Docker allows 10 seconds, which must include the final save.
 pub const EXIT_FORWARDING_MS: u64 = 2000;

@@ -138,7 +138,8 @@ impl Failover {
             && self.links.net.pending_bytes(link.socket) == 0
             && let Some(fd) = io.borrow_fd(link.socket)
         {
-            // The primary then answers the blocked command or drops it, and closes the link. It would drop earlier replies too.
+            // The primary then answers the blocked command or drops it, and closes the link. It would drop earlier
+            // replies too.
             _ = SockRef::from(&fd).shutdown(Shutdown::Write);
         }
         if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
