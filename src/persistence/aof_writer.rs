@@ -200,11 +200,18 @@ impl AofWriter {
             return;
         }
         let first_end = self.stop_at_new_id(stream, stream.offset());
-        for at in [first_end].into_iter().filter(|at| *at < stream.offset()).chain([stream.offset()]) {
-            let (note, out) = self.take_commands(stream, at, None);
-            self.submit(Job::Append { note, out, at, is_whole: true, sync: Sync::Yes });
-            (self.submitted, self.command_boundary) = (at, at);
+        if first_end < stream.offset() {
+            self.append_and_sync(stream, first_end);
         }
+        self.append_and_sync(stream, stream.offset());
+    }
+
+    /// Submits the stream up to `at`, which is the end of a command.
+    fn append_and_sync(&mut self, stream: &Stream, at: u64) {
+        let (note, out) = self.take_commands(stream, at, None);
+        self.submit(Job::Append { note, out, at, is_whole: true, sync: Sync::Yes });
+        self.submitted = at;
+        self.command_boundary = at;
     }
 
     /// Lowers a job's `limit` to the offset at which the stream's replication ID begins, if the job starts inside a
