@@ -1,15 +1,16 @@
 #!/bin/sh
 # Installs the pinned libraries and builds the programs in target/clients, unless their sources are unchanged.
 #
-# Usage: tests/clients/build.sh PART...    A part is network, haproxy, java, go, node, python or ruby.
+# Usage: tests/clients/build.sh PART...    A part is network, haproxy, java, go, node, python, php
+# or ruby.
 set -eu
 cd "$(dirname "$0")/../.."
 sources=$PWD/tests/clients
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}/clients")
 
-# Usage: need PROGRAM PACKAGE
+# Usage: need PROGRAM-OR-FOLDER PACKAGE
 need() {
-    command -v "$1" >/dev/null && return
+    command -v "$1" >/dev/null || [ -d "$1" ] && return
     sudo=
     [ "$(id -u)" -eq 0 ] || sudo=sudo
     $sudo apt-get update -qq
@@ -52,6 +53,12 @@ for part; do
         need redis-cli redis-tools
         ;;
     haproxy) need haproxy haproxy ;;
+    php)
+        need php php-cli
+        need /usr/share/doc/php-redis php-redis
+        need /usr/share/php/Predis php-nrk-predis
+        ;;
+    # It depends on redis-rb.
     ruby) need sidekiq ruby-sidekiq ;;
     java)
         need javac default-jdk-headless

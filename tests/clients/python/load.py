@@ -31,6 +31,10 @@ def connect(route: str, **extra: object) -> Any:
         return redis.Sentinel(addresses(route), sentinel_kwargs=transport).master_for("cache", **options)
     if route == "cluster":
         return redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses(route)], **options)
+    if route == "haproxy":
+        # Unlike the constructor, this makes a client that repeats no command.
+        scheme = "rediss" if options.pop("ssl", False) else "redis"
+        return redis.from_url(f"{scheme}://{os.environ['LOAD_HAPROXY']}", **options)
     return redis.Redis(*addresses(route)[0], **options)
 
 

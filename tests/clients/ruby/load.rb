@@ -1,35 +1,58 @@
-# Runs Sidekiq's cells. Each job goes to the queues `worker` and `backlog`, which the cells of those names consume.
-require "sidekiq"
+# frozen_string_literal: true
+
+# Runs the cells of redis-rb. ../README.md describes the arguments and the output.
+require "redis"
 
 $stdout.sync = true
-SENTINELS = ENV.fetch("LOAD_SENTINEL").split(",").map do |address|
-  host, port = address.split(":")
-  { host: host, port: Integer(port) }
+PREFIX = ENV.fetch("LOAD_PREFIX")
+TIMEOUTS = ENV["LOAD_TIMEOUTS"] == "yes"
+LEASE_SECONDS = 600
+UNLOCK = "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0"
+
+def connect(route)
+  nodes = ENV.fetch("LOAD_#{route.upcase}").split(",").map do |address|
+    host, port = address.split(":")
+    { host:, port: Integer(port), ssl: ENV["LOAD_TLS"] == "yes" }
+  end
+  options = { username: ENV.fetch("LOAD_USER", nil), password: ENV.fetch("LOAD_PASSWORD"), ssl: nodes.first[:ssl] }
+  options[:timeout] = 2 if TIMEOUTS
+  way = { "sentinel" => { host: "cache", sentinels: nodes }, "cluster" => { cluster: nodes } }.fetch(route, nodes.first)
+  Redis.new(options.merge(way))
 end
-OPTIONS = { url: "redis://cache", password: ENV.fetch("LOAD_PASSWORD"), role: :master, sentinels: SENTINELS }.freeze
-Sidekiq.configure_server { |config| config.redis = OPTIONS.dup }
-Sidekiq.configure_client { |config| config.redis = OPTIONS.dup }
 
-class Note
-  include Sidekiq::Worker
+def lock(redis, key)
+  raise "a free lock was refused" unless redis.set(key, "me", nx: true, ex: LEASE_SECONDS)
 
-  def perform(queue, number) = print("sidekiq/sentinel/#{queue} ok #{number}\n")
+  redis.eval(UNLOCK, [key], ["me"])
 end
 
-def enqueue(name)
-  1.step do |number|
-    sleep 0.05
-    %w[worker backlog].each { |queue| Note.set(queue: queue).perform_async(queue, number) }
-    print "#{name} ok #{number}\n"
+# Returns the value to report, or nil.
+def step(redis, name, round)
+  key = PREFIX + name
+  case name.split("/").last
+  when "counter", "request" then redis.incr(key)
+  when "lock" then lock(redis, "#{key}.#{round}") && round
+  when "pop" then redis.blpop(key, timeout: TIMEOUTS ? 1 : 30)&.last
+  when "publish" then redis.publish(key, "hello")
+  when "subscribe" then redis.subscribe("#{PREFIX}news") { |on| on.message { |_, text| print "#{name} ok #{text}\n" } }
+  end
+end
+
+def run(name, pace)
+  _, route, work = name.split("/")
+  redis = nil
+  1.step do |round|
+    value = step(redis ||= connect(route), name, round)
+    print "#{name} ok #{value}\n" if value
   rescue StandardError => e
-    print "#{name} error #{e.class}: #{e.message}\n"
+    print "#{name} error #{e.class}: #{e.message.tr("\n", " ")}\n"
+  ensure
+    redis = redis&.close && nil if work == "request"
+    # A consumer must be faster than the runner, which fills its queue.
+    sleep pace[:seconds] / (work == "pop" ? 4 : 1)
   end
 end
 
-if $PROGRAM_NAME == __FILE__
-  ARGV.each do |name|
-    work = name.split("/").last
-    work == "enqueue" ? Thread.new { enqueue(name) } : spawn("sidekiq", "-r", __FILE__, "-c", "2", "-q", work)
-  end
-  $stdin.read
-end
+pace = { seconds: 0.2 }
+ARGV.each { |name| Thread.new { run(name, pace) } }
+$stdin.each_line { |line| pace[:seconds] = Integer(line) / 1000.0 }

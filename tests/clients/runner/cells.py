@@ -23,23 +23,29 @@ class Client:
 
 CLIENTS = {
     "spring": Client("java", f"{DIRECT} haproxy role", BASICS),
-    "lettuce": Client("java", DIRECT, BASICS, "ssubscribe"),
+    "lettuce": Client("java", f"{DIRECT} haproxy", BASICS, "ssubscribe"),
     "jedis": Client("java", DIRECT, f"{BASICS} cache", "ssubscribe"),
     "redisson": Client("java", DIRECT, f"{BASICS} cached-map", "ssubscribe"),
     "go-redis": Client("go", f"{DIRECT} haproxy role", f"{BASICS} cache", "ssubscribe"),
     "rueidis": Client("go", DIRECT, f"{BASICS} cache", "ssubscribe"),
-    "ioredis": Client("node", DIRECT, BASICS, "ssubscribe"),
+    "ioredis": Client("node", f"{DIRECT} haproxy", BASICS, "ssubscribe"),
     "bullmq": Client("node", DIRECT, "add-job worker"),
     "node-redis": Client("node", f"{DIRECT} haproxy", f"{BASICS} cache", "ssubscribe"),
     "glide": Client("node", "primary cluster", BASICS, "ssubscribe"),
     "redis-py": Client(
-        "python", DIRECT, f"{BASICS} cache append", "ssubscribe spublish remote-subscribe pipeline replica-read"
+        "python",
+        f"{DIRECT} haproxy",
+        f"{BASICS} cache append",
+        "ssubscribe spublish remote-subscribe pipeline replica-read",
     ),
+    "phpredis": Client("php", "primary haproxy cluster", "counter request lock pop"),
+    "predis": Client("php", f"{DIRECT} haproxy", "counter request lock pop"),
+    "redis-rb": Client("ruby", f"{DIRECT} haproxy", f"{BASICS} request"),
     "glide-py": Client("python", "cluster", "append", is_default=False),
     "redis-cli": Client("python", "primary cluster", "append", is_default=False),
     "memtier": Client("python", "primary cluster", "benchmark", is_default=False),
     "celery": Client("python.celery", "sentinel", "enqueue worker", is_default=False),
-    "sidekiq": Client("ruby", "sentinel", "enqueue worker", is_default=False),
+    "sidekiq": Client("ruby.sidekiq", "sentinel", "enqueue worker", is_default=False),
 }
 
 
@@ -67,7 +73,8 @@ class Cell:
 
     @property
     def needs_haproxy(self) -> bool:
-        return self.route in ("haproxy", "role")
+        # A notice sends node-redis to `group-primary-endpoint`.
+        return self.route in ("haproxy", "role") or self.name.startswith("node-redis/primary/")
 
     def works(self, now: float) -> bool:
         since = now - STEADY_SECONDS

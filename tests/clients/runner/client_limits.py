@@ -29,6 +29,14 @@ class Limit:
 
 
 LIMITS = {
+    "end-of-forwarding": Limit(
+        "(predis|phpredis|jedis|rueidis|glide)/(primary|haproxy)/.*|node-redis/(primary|haproxy)/cache",
+        "failover|sentinel-failover|rolling-restart",
+        source="They get no notice, and pass on the close of a connection without repeating its command.",
+        remedy="Repeat after an error, or set a long group-forwarding-time.",
+        finding=r".*(rror (while reading|on connection)|Socket closed unexpectedly|end of stream|EOF).*|leaked lock",
+        ends_with_timeouts=False,
+    ),
     "lettuce-frozen": Limit(
         "(spring|lettuce)/sentinel/.*",
         "freeze",

@@ -14,7 +14,7 @@ from typing import Any
 
 from group_writers import REPLY_SECONDS, WAIT_SECONDS, Connection, wait
 
-from .hosts import HOSTS, make_certificates, on, run
+from .hosts import CLIENT_HOST, HOSTS, make_certificates, on, run
 
 PORT = 6379
 PRIMARY_PORT = 6380
@@ -147,14 +147,19 @@ class Deployment:
             "sentinel failover-timeout cache 5000",
         ]
 
-    def start(self, host: str) -> None:
-        programs = [["node.conf"], ["sentinel.conf", "--sentinel"]] if self.has_sentinels else [["node.conf"]]
+    def start(self, host: str, *options: str) -> None:
+        programs = [["node.conf", *options]]
+        if self.has_sentinels:
+            programs.append(["sentinel.conf", "--sentinel"])
         with open(self.folder / f"{host}.log", "ab") as log:
             self.processes[host] = [
                 subprocess.Popen([*on(host), self.binary, *arguments], cwd=self.folder / host, stdout=log, stderr=log)
                 for arguments in programs
             ]
         wait(f"{host} answers", lambda: self.ask(host, "INFO server"))
+        # Redis and released builds lack the directive.
+        if self.ask(host, "CONFIG GET group-primary-endpoint") == ["group-primary-endpoint", ""]:
+            self.ask(host, f"CONFIG SET group-primary-endpoint {address(CLIENT_HOST)}")
 
     def send(self, host: str, how: signal.Signals) -> None:
         for process in self.processes[host]:

@@ -19,8 +19,13 @@ from .hosts import set_cut
 # An old primary forwards commands for up to 10 seconds, and clients must also survive the end of that.
 HAND_OVER_SECONDS = 12
 MINORITY_SECONDS = 4
+NO_ERROR = "$"
 # Some libraries end a subscription with an error, and expect the application to subscribe again.
-RESUBSCRIPTION = "s?subscribe: (?!unhandled|uncaught)"
+RESUBSCRIPTION = r"\S+/s?subscribe: (?!unhandled|uncaught)"
+# Of these clients, only a blocked command or a subscription may fail when HAProxy's primary stops.
+WITHOUT_NOTICES = r"(?!(redis-py|go-redis|lettuce|spring|ioredis|node-redis)/haproxy/(?!pop|subscribe))"
+# A replica's fault outlasts every timeout of the group, and of Redis's Sentinels.
+REPLICA_FAULT_SECONDS = 5
 
 
 @dataclass
@@ -112,6 +117,38 @@ def freeze(scene: Scene) -> Iterator[float]:
     scene.servers.send(primary, SIGCONT)
 
 
+def stop_replica(scene: Scene) -> Iterator[float]:
+    scene.servers.stop(peers_of(scene.feeder.primary())[:1], SIGTERM)
+    yield time.monotonic()
+
+
+def freeze_replica(scene: Scene) -> Iterator[float]:
+    replica = peers_of(scene.feeder.primary())[0]
+    scene.servers.send(replica, SIGSTOP)
+    yield time.monotonic()
+    scene.servers.send(replica, SIGCONT)
+
+
+def cut_off_replica(scene: Scene) -> Iterator[float]:
+    replica = peers_of(scene.feeder.primary())[0]
+    others = [host for host in scene.servers.hosts if host != replica]
+    set_cut(replica, others, True)
+    yield time.monotonic()
+    set_cut(replica, others, False)
+
+
+def load_replica(scene: Scene) -> Iterator[float]:
+    servers = scene.servers
+    replica = peers_of(scene.feeder.primary())[0]
+    servers.ask(replica, "SAVE")
+    delay_us = REPLICA_FAULT_SECONDS * 1_000_000 // int(servers.ask(replica, "DBSIZE"))
+    servers.stop([replica], SIGTERM)
+    began = time.monotonic()
+    servers.start(replica, "--key-load-delay", str(delay_us))
+    yield began
+    wait("the replica has loaded", lambda: servers.ask(replica, "CONFIG SET key-load-delay 0"))
+
+
 def transfer(scene: Scene) -> Iterator[float]:
     servers = scene.servers
     home = scene.feeder.primary()
@@ -148,14 +185,26 @@ def remove_group(scene: Scene) -> Iterator[float]:
 class Event:
     cause: Callable[[Scene], Iterator[float]]
     topologies: str = "group cluster"
-    # A pattern for the errors that applications may see, as `work: text`.
+    # A pattern for the errors that applications may see, as `client/route/work: text`.
     allowed_errors: str = ".*"
     limit_seconds: float = 5
     watch_seconds: float = 3
     needs_timeouts: bool = False
     # Whether the route `primary` dials the primary's own port, instead of a replica's.
     dials_primary: bool = False
+    hits_replica: bool = False
     is_default: bool = True
+
+
+def replica_fault(cause: Callable[[Scene], Iterator[float]], needs_timeouts: bool = False) -> Event:
+    return Event(
+        cause,
+        "group",
+        allowed_errors=NO_ERROR,
+        watch_seconds=REPLICA_FAULT_SECONDS,
+        needs_timeouts=needs_timeouts,
+        hits_replica=True,
+    )
 
 
 EVENTS = {
@@ -163,12 +212,21 @@ EVENTS = {
     "sentinel-failover": Event(
         sentinel_failover, "group", allowed_errors=RESUBSCRIPTION, watch_seconds=HAND_OVER_SECONDS, dials_primary=True
     ),
-    "rolling-restart": Event(rolling_restart),
+    "rolling-restart": Event(rolling_restart, allowed_errors=WITHOUT_NOTICES),
     "kill": Event(kill),
     "cut-off": Event(cut_off),
     "majority": Event(lose_majority),
     "freeze": Event(freeze, limit_seconds=10, needs_timeouts=True),
-    "transfer": Event(transfer, "cluster", allowed_errors=".*(Timeout|timed out)", is_default=False),
+    "replica-stop": replica_fault(stop_replica),
+    "replica-freeze": replica_fault(freeze_replica, needs_timeouts=True),
+    "replica-cut-off": replica_fault(cut_off_replica),
+    "replica-load": replica_fault(load_replica),
+    "transfer": Event(
+        transfer,
+        "cluster",
+        allowed_errors=r".*(Timeout|timed out)|\S+/ssubscribe: (?!unhandled|uncaught)",
+        is_default=False,
+    ),
     "series": Event(series, limit_seconds=60, is_default=False),
     "add-group": Event(add_group, "cluster", allowed_errors=RESUBSCRIPTION),
     "remove-group": Event(remove_group, "cluster"),

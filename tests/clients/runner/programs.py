@@ -28,7 +28,9 @@ COMMANDS = {
     "node.sentinel": ["node", f"{SOURCES}/node/load.js"],
     "python": [sys.executable, "-B", f"{SOURCES}/python/load.py"],
     "python.celery": [sys.executable, "-B", f"{SOURCES}/python/celery_load.py"],
+    "php": ["php", f"{SOURCES}/php/load.php"],
     "ruby": ["ruby", f"{SOURCES}/ruby/load.rb"],
+    "ruby.sidekiq": ["ruby", f"{SOURCES}/ruby/sidekiq_load.rb"],
 }
 # The time that an invalidation may take.
 STALE_SECONDS = 1.0

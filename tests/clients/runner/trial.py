@@ -45,10 +45,11 @@ class Trial:
         self.programs = Programs(servers.folder / name, self.settings(), self.feeder)
 
     def settings(self) -> dict[str, str]:
-        """The primary is first in every list, which is the hardest case when it fails."""
+        """The node that the event hits is first in every list, which is the hardest case."""
         primary = self.feeder.primary()
-        hosts = list(dict.fromkeys([primary, *peers_of(primary), *self.servers.hosts]))
-        dialled = hosts if self.event.dials_primary else hosts[::-1]
+        hit = peers_of(primary)[0] if self.event.hits_replica else primary
+        hosts = list(dict.fromkeys([hit, primary, *peers_of(primary), *self.servers.hosts]))
+        dialled = [primary] if self.event.dials_primary or self.event.hits_replica else hosts[::-1]
         settings = {
             "LOAD_SENTINEL": ",".join(f"{host}:{SENTINEL_PORT}" for host in hosts),
             "LOAD_PRIMARY": ",".join(f"{host}:{PRIMARY_PORT}" for host in dialled),
@@ -131,7 +132,7 @@ class Trial:
         key = self.prefix + cell.name
         lost = repeated = leaked = dropped = 0
         match cell.work:
-            case "counter":
+            case "counter" | "request":
                 steps = [later - earlier for earlier, later in itertools.pairwise(cell.values)]
                 stored = int(self.read(key, f"MGET {key}")[0] or 0)
                 lost = sum(1 - step for step in steps if step < 1) + max(cell.values[-1] - stored, 0)

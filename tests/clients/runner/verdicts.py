@@ -31,7 +31,7 @@ class Finding:
         """Returns `MISS`, `known:` with the name of a client's limit, or `seen` if the goals allow the finding."""
         if self.kind in (Kind.LOSS, Kind.UNSTARTED):
             return "MISS"
-        is_allowed = re.match(EVENTS[event].allowed_errors, f"{self.cell.work}: {self.text}")
+        is_allowed = re.match(EVENTS[event].allowed_errors, f"{self.cell.name}: {self.text}")
         if self.kind is Kind.REMARK or (self.kind is Kind.ERROR and is_allowed):
             return "seen"
         names = (name for name, limit in LIMITS.items() if limit.covers(self.cell, event, self.text))
