@@ -81,6 +81,7 @@ check_simulators() {
     unit_step "simulators: cluster" BASALT_CLUSTER_HISTORIES 2000 cluster::simulator --skip operations
     unit_step "simulators: cluster moves" BASALT_CLUSTER_ROUNDS 50 cluster::simulator::operations
     unit_step "simulators: group" BASALT_GROUP_HISTORIES 5000 group::simulator::random_histories_lose
+    unit_step "simulators: forwarding" BASALT_SIM_HISTORIES 200000 failover::simulator
     unit_step "simulators: group files" BASALT_GROUP_HISTORIES 2000 group::simulator::damage::random
     unit_step "simulators: group model" BASALT_GROUP_MODEL 4,1,1 group::model::every_state
     unit_step "simulators: group input" BASALT_FUZZ_ITERATIONS 100000 group::simulator::fuzz

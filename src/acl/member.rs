@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 use super::user::PasswordHash;
 use super::{DEFAULT_USER, Request, User, Users};
 use crate::commands::lookup::Commands;
-use crate::config::{Config, TlsUserField};
+use crate::config::{Config, PrimaryAddress, TlsUserField};
 use crate::resp::{Args, OwnedArgs, auth_command, write_command};
 
 pub(crate) const AUTH: &[u8] = b"aUtH";
@@ -28,13 +28,23 @@ pub(crate) fn login_commands<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> 
     [LOGIN.to_vec(), auth]
 }
 
-/// Returns the commands that open a link with `REPLCONF option GROUP words`, and their number.
-pub(crate) fn greeting(config: &Config, option: &str, words: &[&str]) -> (Vec<u8>, usize) {
+/// Returns the commands that open a link with `REPLCONF option GROUP words`, and their number. With `own`, the member
+/// first announces that address as a replica does, which every release accepts.
+pub(crate) fn greeting(
+    config: &Config,
+    own: Option<&PrimaryAddress>,
+    option: &str,
+    words: &[&str],
+) -> (Vec<u8>, usize) {
     let name = config.group.as_ref().map_or("", |group| &group.name);
     let user = config.masteruser.as_encoded_bytes();
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     if config.masterauth.is_set() {
         commands.extend(login_commands((!user.is_empty()).then_some(user), config.masterauth.expose()));
+    }
+    let port = own.map(|own| own.port.to_string());
+    if let Some((own, port)) = own.zip(port.as_ref()) {
+        commands.push(["REPLCONF", "ip-address", &own.host, "listening-port", port].map(str::as_bytes).to_vec());
     }
     commands.push(["REPLCONF", option, name].into_iter().chain(words.iter().copied()).map(str::as_bytes).collect());
     let mut bytes = Vec::new();

@@ -137,6 +137,11 @@ impl Config {
         self.group_replicate_acl && self.group.is_some()
     }
 
+    /// Whether clients can get maintenance notifications.
+    pub(crate) fn sends_notices(&self) -> bool {
+        self.group_client_notices && self.group.is_some()
+    }
+
     /// Whether the node belongs to a cluster whose shards are groups.
     pub(crate) fn is_in_group_cluster(&self) -> bool {
         self.cluster_enabled && self.group.is_some()

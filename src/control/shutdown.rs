@@ -74,7 +74,12 @@ impl ShutdownState {
 
     /// Whether a group's former primary should stay for its clients. Those that wait for the exit do not count.
     pub(super) fn lingers_for(&self, clients: usize) -> bool {
-        self.pending.as_ref().is_some_and(|ending| !ending.is_repeated && clients > ending.answers.len())
+        self.may_linger() && self.pending.as_ref().is_some_and(|ending| clients > ending.answers.len())
+    }
+
+    /// Whether an exit may wait for clients. A second request ends that.
+    pub(super) fn may_linger(&self) -> bool {
+        self.pending.as_ref().is_some_and(|ending| !ending.is_repeated)
     }
 
     /// Registers a pending shutdown if there is none yet, and adds `answer` to the replies that the shutdown owes.
@@ -155,7 +160,7 @@ impl ControlExecutor {
             return;
         }
         let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave())
-            || self.group.as_mut().is_some_and(|group| group.begin_exit(!how.now));
+            || self.group.as_mut().is_some_and(|group| group.begin_exit(&self.env, !how.now));
         self.shutdown.register(Shutdown { fails_over, ..how }, answer);
         if !fails_over {
             self.stop_writers(io);

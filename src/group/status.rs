@@ -85,6 +85,7 @@ impl Group {
             vote: standing_name(if is_joining { Standing::Learner } else { member.standing }),
             votes: member.votes(),
             is_up: up.is_some(),
+            is_exiting: up.is_some_and(|beacon| beacon.is_exiting),
             is_caught_up: up.is_some_and(|beacon| beacon.is_caught_up),
             epoch: last.and_then(|beacon| beacon.position).map_or(0, |position| position.epoch),
             offset: last.and_then(|beacon| beacon.history.as_ref()).map_or(0, |history| history.offset),

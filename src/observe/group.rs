@@ -87,6 +87,7 @@ pub(crate) struct MemberStatus {
     pub vote: &'static str,
     pub votes: bool,
     pub is_up: bool,
+    pub is_exiting: bool,
     pub is_caught_up: bool,
     /// The epoch and the replication offset of the member's data.
     pub epoch: u64,

@@ -213,6 +213,7 @@ impl Service for Ports {
             self.primary.sweep(io, env);
             env.next_sweep = env.next_sweep.max(env.now + MIN_SWEEP_INTERVAL);
         }
+        env.exchange.report_relays(self.primary.relays());
         if self.exit.is_some() {
             self.exit.take_if(|_| self.primary.may_exit(io));
             // No event reports that a send queue has become empty.

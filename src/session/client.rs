@@ -13,7 +13,7 @@ use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::{InputBlocks, QueryBuffer};
 use super::reply_queue::Replies;
-use super::upstream::{Purpose, Upstream};
+use super::upstream::{Notices, Path, Purpose, Upstream};
 use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
@@ -172,11 +172,11 @@ pub(crate) struct Identity {
     pub ends: Endpoints,
     /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<Box<str>>,
-    /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
-    pub is_forwarded: bool,
-    /// The ID of the former primary that has opened the connection, for a client whose login it has checked itself.
-    pub delegated_by: Option<NonZeroU64>,
+    pub path: Path,
+    /// The ID of the member on that path. Earlier releases relay without it.
+    pub via: Option<NonZeroU64>,
     pub purpose: Purpose,
+    pub notices: Notices,
     /// Whether this member of a group has told the client that it is a replica.
     pub was_told_replica: bool,
     /// Whether a command that may write has been forwarded for it since this member was last the primary.
@@ -431,10 +431,11 @@ impl Client {
         let identity = Identity {
             ends,
             unix_path: unix_path.map(Box::from),
-            is_forwarded: false,
+            path: Path::Direct,
             was_told_replica: false,
             has_forwarded_write: false,
-            delegated_by: None,
+            via: None,
+            notices: Notices::Off,
             purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,
@@ -651,6 +652,7 @@ impl Client {
     /// Restores the state of a new connection, for RESET.
     pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
+        self.identity.notices = Notices::Off;
         (self.identity.is_member, self.identity.has_begun_member_login) = (false, false);
         // As in Redis, RESET cancels CLIENT REPLY OFF, so RESET itself gets a reply. A preceding CLIENT REPLY SKIP
         // still suppresses that reply.

@@ -3,10 +3,23 @@
 use std::collections::VecDeque;
 
 use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS, MAX_SENT_SCRIPTS};
+use crate::acl::member::accepts_reply;
 use crate::base::swarm::threshold;
 use crate::resp::framing::Framer;
 use crate::resp::write_command;
 use crate::runtime::SocketId;
+
+pub(crate) const UNEXPECTED_REPLY: &str = "an unexpected reply";
+
+/// How a client has reached this node. Unless it has come directly, its address is another member's claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Path {
+    Direct,
+    /// Through another member's primary port.
+    Relayed,
+    /// Through a former primary, which has checked the client's login itself.
+    Delegated,
+}
 
 /// Which node a client has come for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +30,14 @@ pub(crate) enum Purpose {
     Primary,
     /// It needs the primary, which this member has not been for it. It is served as by any replica until it is closed.
     Astray,
+}
+
+/// What a client has asked for with CLIENT MAINT_NOTIFICATIONS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notices {
+    Off,
+    On,
+    WithoutEndpoint,
 }
 
 /// What becomes of a reply from the primary.
@@ -38,21 +59,40 @@ pub(crate) enum Owed {
     },
 }
 
+#[derive(Clone)]
 pub(crate) struct Link {
     pub socket: SocketId,
     pub member: String,
-    /// The number of replies to the greeting that are still to come. No command is sent before the last one.
-    pub greeting_replies: usize,
+}
+
+#[derive(Default)]
+pub(crate) enum Stage {
+    #[default]
+    New,
+    /// The link could not be opened yet, so the client's commands wait.
+    Held,
+    Greeting {
+        link: Link,
+        /// The number of replies to the greeting that are still to come.
+        replies: usize,
+    },
+    Open(Link),
+}
+
+impl Stage {
+    pub(crate) fn link(&self) -> Option<&Link> {
+        match self {
+            Stage::New | Stage::Held => None,
+            Stage::Greeting { link, .. } | Stage::Open(link) => Some(link),
+        }
+    }
 }
 
 /// A client's session on the successor of its primary.
 #[derive(Default)]
 pub(crate) struct Upstream {
-    /// `None` until a primary serves.
-    pub link: Option<Link>,
+    pub stage: Stage,
     pub began_ms: u64,
-    /// Whether the link could not be opened yet, so that the client's commands wait.
-    pub is_held: bool,
     /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
     pub is_ending: bool,
     pub unsent: Vec<u8>,
@@ -72,10 +112,11 @@ pub(crate) struct Upstream {
     pub is_tracked: bool,
     /// Whether CLIENT CACHING awaits the command that it applies to.
     pub has_caching_flag: bool,
+    pub has_published: bool,
     /// The primary's cursors that the client has yet to continue. Any other may be from another node.
     pub cursors: VecDeque<u64>,
     /// The digests of the latest scripts that the link has carried.
-    pub scripts: VecDeque<Box<[u8]>>,
+    scripts: VecDeque<Box<[u8]>>,
 }
 
 impl Upstream {
@@ -96,14 +137,33 @@ impl Upstream {
         }
     }
 
-    /// Returns whether the link has yet to carry a script, and records that it does now.
-    pub(crate) fn note_script(&mut self, sha: &[u8]) -> bool {
-        let is_new = !self.scripts.iter().any(|sent| sent.eq_ignore_ascii_case(sha));
-        if is_new {
-            self.scripts.truncate(MAX_SENT_SCRIPTS - 1);
-            self.scripts.push_front(sha.into());
+    /// Returns what becomes of the link's next reply. The error is the reason for closing the link and its client.
+    pub(crate) fn take_reply(&mut self, reply: &[u8]) -> Result<Owed, String> {
+        if let Stage::Greeting { link, replies } = &mut self.stage {
+            let line = reply.trim_ascii_end().escape_ascii().to_string();
+            if !accepts_reply(&line, *replies) {
+                return Err(line);
+            }
+            *replies -= 1;
+            if *replies == 0 {
+                self.stage = Stage::Open(link.clone());
+            }
+            return Ok(Owed::Discard);
         }
-        is_new
+        if reply.starts_with(b"-") {
+            // The command may have failed before it loaded its script.
+            self.scripts.clear();
+        }
+        if reply.starts_with(b">") { Ok(Owed::Deliver) } else { self.owed.pop_front().ok_or(UNEXPECTED_REPLY.into()) }
+    }
+
+    pub(crate) fn has_script(&self, sha: &[u8]) -> bool {
+        self.scripts.iter().any(|sent| sent.eq_ignore_ascii_case(sha))
+    }
+
+    pub(crate) fn note_script(&mut self, sha: &[u8]) {
+        self.scripts.truncate(MAX_SENT_SCRIPTS - 1);
+        self.scripts.push_front(sha.into());
     }
 
     /// Whether the client's next command depends on this session.
@@ -125,7 +185,7 @@ mod tests {
     #[test]
     fn a_link_remembers_its_latest_scripts() {
         let mut upstream = Upstream::default();
-        assert!((0..=MAX_SENT_SCRIPTS).all(|sha| upstream.note_script(sha.to_string().as_bytes())));
-        assert!(!upstream.note_script(b"1") && upstream.note_script(b"0"));
+        (0..=MAX_SENT_SCRIPTS).for_each(|sha| upstream.note_script(sha.to_string().as_bytes()));
+        assert!(upstream.has_script(b"1") && !upstream.has_script(b"0"));
     }
 }

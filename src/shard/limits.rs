@@ -392,7 +392,16 @@ pub const RELAY_EXIT_GRACE: Duration = Duration::from_secs(2);
 pub(crate) const IDLE_BEFORE_CLOSE_MS: u64 = 3;
 /// How long applications get to act on `+switch-master`, before their held commands are forwarded. go-redis closes its
 /// connections then, and repeats their unanswered commands on the new primary.
-pub(crate) const SWITCH_NOTICE_MS: u64 = 250;
+pub const SWITCH_NOTICE_MS: u64 = 250;
+/// That time for node-redis, which does the same, but first computes for up to a second.
+pub const SLOW_SWITCH_NOTICE_MS: u64 = 1500;
+/// How long subscribers get to reconnect after a hand-over, before a PUBLISH is forwarded. It is below GLIDE's timeout.
+pub const RESUBSCRIPTION_MS: u64 = 100;
+/// The time from a hand-over or the start of a shutdown to the clients' notices. Load balancers must first have stopped
+/// choosing that member.
+pub const NOTICE_DELAY_MS: u64 = 1000;
+/// The time that a notice gives, which fits into [`EXIT_FORWARDING_MS`]. Libraries reconnect after half of it.
+pub(crate) const NOTICE_SECONDS: i64 = 1;
 /// For how long after a time without a primary a new client may still be dialling the last address that it knew.
 pub(crate) const STALE_ADDRESS_MS: u64 = 2000;
 /// The age from which a connection that cannot reach the primary is closed. It limits the rate of reconnections.

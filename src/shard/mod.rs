@@ -64,7 +64,7 @@ pub(crate) use cluster::migration;
 pub(crate) use data::loading;
 pub(crate) use data::tier::TIER_POLL;
 pub(crate) use env::Env;
-pub(crate) use failover::{PrimaryView, Window};
+pub(crate) use failover::{MemberView, PrimaryView, Window};
 pub(crate) use mesh::message::{
     Arrival, Handover, HandoverPeer, Message, Notice, post_notice, post_notice_to_others, send_to_control,
 };
@@ -85,7 +85,7 @@ use self::transactions::ready_keys::Serving;
 use crate::base::write_waits::WaitReason;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
-use crate::net::{self, tls};
+use crate::net::tls;
 use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId};
 use crate::session::client::{Connection, PauseReason};
 use crate::session::table::ClientTable;
@@ -196,7 +196,7 @@ impl Service for Shard {
             }
             Event::Ended { socket, error: Some(error) } if tls::is_failure(&error) => self.fail_tls(io, socket, error),
             Event::Ended { socket, error: Some(_) } | Event::SendFailed { socket, .. } => self.on_broken(io, socket),
-            Event::Accepted { listener, fd } => self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener }),
+            Event::Accepted { listener, fd } => self.accept(io, Arrival::accepted(fd, listener)),
             Event::AcceptFailed { error, .. } => {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
             }

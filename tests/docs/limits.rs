@@ -544,14 +544,30 @@ fn groups() -> Table {
             "The hand-over is called off, and writes resume.",
         )
         .row(
-            "time that a primary [forwards](group-operations.md#hand-over-on-purpose) after its hand-over",
+            "time that a primary [forwards](group-operations.md#what-clients-see) after its hand-over",
             format!(
                 "{}; at most {} s on the ordinary port, and {} s before an exit",
                 directive("group-forwarding-time"),
                 shard::FORWARDING_MS / 1000,
                 shard::EXIT_FORWARDING_MS / 1000
             ),
-            "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies.",
+            "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies. \
+             Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port.",
+        )
+        .row(
+            "time after a hand-over in which forwarded commands wait",
+            format!(
+                "{} ms on the ordinary port, or {} ms for node-redis; {} ms for a publisher on a primary port",
+                shard::SWITCH_NOTICE_MS,
+                shard::SLOW_SWITCH_NOTICE_MS,
+                shard::RESUBSCRIPTION_MS
+            ),
+            "They are sent to the successor, unless their client has left.",
+        )
+        .row(
+            "time that a stopping member stays for the clients that it relays",
+            format!("{} s, with `group-client-notices yes`", shard::EXIT_FORWARDING_MS / 1000),
+            "They are closed after their outstanding replies.",
         )
         .row(
             "unfinished scans of a forwarded client",

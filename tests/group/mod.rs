@@ -3,6 +3,7 @@
 mod cluster;
 mod faults;
 mod monitoring;
+mod notices;
 pub(crate) mod operation;
 mod primary_port;
 mod sentinel_port;

@@ -22,11 +22,11 @@ fn with_ports(mut group: Group) -> Group {
     group
 }
 
-fn start(directives: &[(&str, &str)]) -> Group {
+pub(super) fn start(directives: &[(&str, &str)]) -> Group {
     with_ports(Group::prepare(3, directives)).started()
 }
 
-fn through(group: &Group, member: usize) -> Conn {
+pub(super) fn through(group: &Group, member: usize) -> Conn {
     Conn::open(port_of(group, member))
 }
 
@@ -199,6 +199,21 @@ fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
     assert_eq!(conn.ok("GET n").text(), count.to_string());
     conn.ok("RPUSH jobs a");
     assert_eq!(conn.ok("LLEN jobs").int(), 1);
+}
+
+/// Releases before 0.5.0 end their relays just after a hand-over, with the replies that are on their way.
+#[test]
+fn a_client_that_an_earlier_release_relays_is_not_forwarded() {
+    let group = start(&[("group-timeout", "5000")]);
+    let old = group.settle();
+    let mut relayed = group[old].conn();
+    let name = info_field(&mut relayed, "group_name").unwrap();
+    relayed.ok(&format!("REPLCONF group-client {name} from 127.0.0.1:1"));
+    relayed.ok("INCR n");
+    make_primary(&group, (old + 1) % 3);
+    _ = relayed.send(&["INCR", "n"]);
+    assert!(relayed.closed());
+    assert_eq!(through(&group, old).ok("GET n").text(), "1");
 }
 
 #[test]

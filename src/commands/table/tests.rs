@@ -48,6 +48,7 @@ const NEWER: &[&str] = &[
     "blmovem",
     "client|capa",
     "client|import-source",
+    "client|maint_notifications",
     "client|no-touch",
     "client|setinfo",
     "clusterscan",

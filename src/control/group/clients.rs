@@ -4,12 +4,12 @@ use std::mem::replace;
 
 use crate::base::clock;
 use crate::config::Config;
-use crate::control::order_all;
+use crate::control::{Env, order_all};
 use crate::group::Orders;
-use crate::observe::group::GroupStatus;
+use crate::observe::group::{GroupStatus, MemberStatus};
 use crate::shard::limits::EXIT_FORWARDING_MS;
 use crate::shard::orders::Order;
-use crate::shard::{PrimaryView, ShardIo, Window};
+use crate::shard::{MemberView, PrimaryView, ShardIo, Window};
 
 /// How long an exit waits for the replies to the last forwarded commands.
 const LAST_REPLIES_MS: u64 = 200;
@@ -55,7 +55,7 @@ impl ClientFeed {
             gateways: status.gateways.clone(),
             window,
             own_id: own.map_or(self.published.own_id, |member| member.id),
-            down: status.members.iter().filter(|member| !member.is_up).map(|member| member.id).collect(),
+            members: status.members.iter().map(|member| self.view_of(member, now_ms)).collect(),
         };
         if replace(&mut self.shards, io.shards()) != io.shards() || view != self.published {
             order_all(io, || Order::PrimaryView(view.clone()));
@@ -66,8 +66,27 @@ impl ClientFeed {
         }
     }
 
+    fn view_of(&self, member: &MemberStatus, now_ms: u64) -> MemberView {
+        let known_ms = || self.published.members.iter().find(|known| known.id == member.id)?.exit_ms;
+        MemberView {
+            id: member.id,
+            address: member.address.clone(),
+            is_up: member.is_up,
+            exit_ms: member.is_exiting.then(|| known_ms().unwrap_or(now_ms)),
+        }
+    }
+
     /// Whether clients may still need this member to reach its successor.
     pub(super) fn is_forwarding(&self) -> bool {
         self.published.primary.is_some() && clock::steady_ms() < self.published.window.deadline_ms() + LAST_REPLIES_MS
+    }
+
+    /// Whether an exit should wait, so that the clients that this member relays can act on the primary's notice.
+    pub(super) fn awaits_relayed_clients(&self, env: &Env) -> bool {
+        let relays = env.shared.process.group_ports.as_ref().map_or(0, |ports| ports.relays());
+        let view = &self.published;
+        let exit_ms = view.members.iter().find(|member| member.id == view.own_id).and_then(|own| own.exit_ms);
+        let is_early = exit_ms.is_none_or(|exit_ms| clock::steady_ms() < exit_ms + EXIT_FORWARDING_MS);
+        env.config.sends_notices() && view.primary.is_some() && relays > 0 && is_early
     }
 }

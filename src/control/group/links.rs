@@ -94,7 +94,7 @@ pub(crate) fn member_target(config: &Config, address: PrimaryAddress) -> Target 
 /// Connects to a member and greets it. Returns the socket, and the number of replies to expect.
 fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, usize)> {
     let socket = links.open(io, member_target(config, PrimaryAddress::of_member(address)?));
-    let (greeting, replies) = greeting(config, "group-link", &["to", address]);
+    let (greeting, replies) = greeting(config, None, "group-link", &["to", address]);
     links.send(io, socket, &greeting);
     Some((socket, replies))
 }

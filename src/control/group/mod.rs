@@ -271,10 +271,11 @@ impl GroupSide {
     }
 
     /// Announces a shutdown. Returns whether it must wait for a hand-over, or for the clients after one.
-    pub(super) fn begin_exit(&mut self, hands_over: bool) -> bool {
+    pub(super) fn begin_exit(&mut self, env: &Env, hands_over: bool) -> bool {
         self.needs_step = true;
         self.machine.begin_exit(hands_over);
-        !self.machine.may_exit() || hands_over && self.clients.is_forwarding()
+        !self.machine.may_exit()
+            || hands_over && (self.clients.is_forwarding() || self.clients.awaits_relayed_clients(env))
     }
 
     pub(super) fn cancel_exit(&mut self) {
@@ -386,6 +387,7 @@ impl ControlExecutor {
         if self.shutdown.is_pending()
             && machine.may_exit()
             && !(group.clients.is_forwarding() && self.shutdown.lingers_for(self.env.shared.client_count()))
+            && !(group.clients.awaits_relayed_clients(&self.env) && self.shutdown.may_linger())
             && self.group_cluster.as_mut().is_none_or(|cluster| cluster.may_exit(now_ms))
             && self.shutdown.end_hand_over()
         {

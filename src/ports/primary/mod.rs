@@ -1,8 +1,8 @@
 //! The primary port: leads each new connection to the serving primary, or makes it wait for one.
 //!
 //! On the primary, the socket goes to a shard. Another member dials the primary's client port, logs in as a replica
-//! would, and sends `REPLCONF group-client NAME from ADDRESS`. After the reply, the primary treats the connection as a
-//! new one from that address, and `relay.rs` copies its bytes.
+//! would, announces itself, and sends `REPLCONF group-client NAME from ADDRESS`. After the reply, the primary treats the
+//! connection as a new one from that address, and `relay.rs` copies its bytes.
 //!
 //! Invariants
 //! - Nothing is read from a client before the primary has accepted it, so a failed attempt can be repeated.
@@ -146,7 +146,9 @@ impl PrimaryPort {
     }
 
     fn dial(&mut self, io: &mut PortIo, env: &Env, address: PrimaryAddress, caller: Caller) {
-        let (greeting, replies) = greeting(&env.config, "group-client", &["from", &caller.peer.to_string()]);
+        let own = PrimaryAddress::of_member(&env.status.address);
+        let (greeting, replies) =
+            greeting(&env.config, own.as_ref(), "group-client", &["from", &caller.peer.to_string()]);
         let target = Target {
             host: self.primary_ip.map_or(address.host, |ip| ip.to_string()),
             port: address.port,
@@ -243,6 +245,10 @@ impl PrimaryPort {
         self.cancel_attempts(io, env, |_| true);
         self.waiting.clear();
         self.relays.end_all(io);
+    }
+
+    pub(super) fn relays(&self) -> usize {
+        self.relays.count()
     }
 
     pub(super) fn may_exit(&self, io: &mut PortIo) -> bool {

@@ -16,7 +16,7 @@ use crate::net::{self, Endpoints};
 use crate::observe::stats::Counters;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
-use crate::session::upstream::Purpose;
+use crate::session::upstream::{Path, Purpose};
 use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 
 pub(crate) const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -24,7 +24,7 @@ pub(crate) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running 
 
 /// Refuses a new connection or assigns it to a shard. Returns the connection if this shard was chosen to serve it.
 fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
-    let Arrival { fd, ends, listener } = arrival;
+    let Arrival { fd, ends, listener, via } = arrival;
     let is_plain = !listeners::uses_tls(listener, &env.config);
     // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
     let target = if listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
@@ -32,7 +32,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
         if !is_refused_by_protected_mode(&env.config, users, &ends)
             && let Some(listener) = reserve::admit(env, listener)
         {
-            return send_to_shard(env, io, 0, Arrival { fd, ends, listener });
+            return send_to_shard(env, io, 0, Arrival { fd, ends, listener, via });
         }
         counters.connections_rejected += 1;
         // A TLS client gets the error only through the reserve, which bounds the handshakes.
@@ -48,7 +48,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
         net::refuse(fd, PROTECTED_MODE_ERROR_REPLY);
         return None;
     }
-    send_to_shard(env, io, target, Arrival { fd, ends, listener })
+    send_to_shard(env, io, target, Arrival { fd, ends, listener, via })
 }
 
 /// Assigns a connection to a shard regardless of `maxclients`. Returns the connection if this shard was chosen.
@@ -110,13 +110,13 @@ impl Shard {
         let of_slow = self.env.slow_shards().filter_map(|(shard, _)| self.env.shared.of(shard).listeners.get());
         let waiting: Vec<_> = of_slow.flat_map(|listeners| listeners.accept(|token| token != LISTENER_SHARD)).collect();
         for (listener, fd) in waiting {
-            self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener });
+            self.accept(io, Arrival::accepted(fd, listener));
         }
     }
 
     /// Starts serving a connection that is already included in this shard's client count, or enters the reserve.
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
-        let Arrival { fd, ends, listener } = arrival;
+        let Arrival { fd, ends, listener, via } = arrival;
         // A client of the primary port must not stay on a member that has lost the role while it was on its way.
         let needs_primary = matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED);
         if needs_primary && !self.failover.is_gateway(&self.env) {
@@ -129,7 +129,8 @@ impl Shard {
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
         let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
-        client.identity.is_forwarded = listener == LISTENER_FORWARDED;
+        client.identity.path = if listener == LISTENER_FORWARDED { Path::Relayed } else { Path::Direct };
+        client.identity.via = via;
         let purpose = if needs_primary {
             Purpose::Primary
         } else {

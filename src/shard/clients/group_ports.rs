@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem::take;
 use std::os::fd::{OwnedFd, RawFd};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use super::listeners::LISTENER_PRIMARY;
@@ -53,6 +53,7 @@ pub(crate) struct GroupPorts {
     wants_hand_over: AtomicBool,
     /// When the control executor last confirmed the status, by [`lease_ms`](crate::base::clock::lease_ms).
     confirmed_ms: AtomicU64,
+    relays: AtomicUsize,
     to_ports: Signal,
     to_control: Signal,
     to_shard: Signal,
@@ -65,6 +66,7 @@ impl GroupPorts {
             has_news: AtomicBool::new(false),
             wants_hand_over: AtomicBool::new(false),
             confirmed_ms: AtomicU64::new(0),
+            relays: AtomicUsize::new(0),
             to_ports: Signal::new()?,
             to_control: Signal::new()?,
             to_shard: Signal::new()?,
@@ -106,6 +108,11 @@ impl GroupPorts {
         self.wants_hand_over.swap(false, Ordering::AcqRel)
     }
 
+    /// Returns the number of clients that this member relays to another.
+    pub(crate) fn relays(&self) -> usize {
+        self.relays.load(Ordering::Relaxed)
+    }
+
     /// Makes the shard that owns `io` take the connections and denials.
     pub(crate) fn listen(&self, io: &mut ShardIo) {
         io.watch(SIGNAL_TOKEN, self.to_shard.fd());
@@ -123,6 +130,10 @@ impl GroupPorts {
 
     pub(crate) fn confirmed_ms(&self) -> u64 {
         self.confirmed_ms.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn report_relays(&self, count: usize) {
+        self.relays.store(count, Ordering::Relaxed);
     }
 
     /// Asks the group for a planned failover. The next request must wait for the verdict.
@@ -179,7 +190,7 @@ impl Shard {
         for fd in connections {
             // The ports' listeners do not follow a change of `tcp-keepalive`.
             net::prepare_tcp(&fd, self.env.config.keepalive());
-            self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener: LISTENER_PRIMARY });
+            self.accept(io, Arrival::accepted(fd, LISTENER_PRIMARY));
         }
         for (denial, client) in denials {
             self.authorizer().deny_outside(denial, client);

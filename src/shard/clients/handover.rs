@@ -28,7 +28,8 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) -> Opt
         // Nothing of the member's session remains: neither its user, nor its input, nor its TLS session.
         let ends = Endpoints { peer: Some(peer), ..client.identity.ends };
         let is_confirmed = input.is_empty() && connection.send_now(b"+OK\r\n");
-        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: LISTENER_FORWARDED });
+        let via = client.identity.via;
+        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: LISTENER_FORWARDED, via });
     }
     let handover = Handover {
         peer: match handler {

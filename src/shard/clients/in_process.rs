@@ -56,7 +56,7 @@ impl InProcess {
         if state.waiting.len() >= MAX_WAITING {
             return Err(io::Error::other("the first shard does not accept connections"));
         }
-        state.waiting.push((Arrival { fd: other.into(), ends, listener: LISTENER_IN_PROCESS }, open_node));
+        state.waiting.push((Arrival { fd: other.into(), ends, listener: LISTENER_IN_PROCESS, via: None }, open_node));
         drop(state);
         self.signal.raise();
         Ok(own)

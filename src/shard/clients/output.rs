@@ -16,6 +16,7 @@ use crate::resp::{ColdOutput, Out, Overflow};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
+use crate::session::upstream::Path;
 use crate::shard::data::Data;
 use crate::shard::failover::Failover;
 use crate::shard::limits::{COALESCE_BYTES, COALESCE_MS, OUTPUT_PAUSE_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
@@ -55,7 +56,7 @@ impl OutputSender<'_> {
         let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working && !client.awaits_upstream() {
             // The relaying member may have ended the input, unknown to the client. A dismissal empties its cache.
-            if connection.input.ended && client.identity.is_forwarded && client.tracking.is_some() {
+            if connection.input.ended && client.identity.path != Path::Direct && client.tracking.is_some() {
                 self.failover.dismiss(client);
                 io.tick_again();
                 return Disposition::Keep;

@@ -109,6 +109,10 @@ impl Shard {
             let lost = before.slots_of_self_or_primary().difference(&self.cluster.view.slots_of_self_or_primary());
             self.tracking.lose_slots(lost.iter());
             self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
+            if let Some(first) = lost.iter().next().filter(|_| self.env.serves_as_primary()) {
+                let moves = |routing| self.cluster.view.transfers(&lost, routing, &self.env.config);
+                super::failover::notices::report_transfers(&self.env, &mut self.clients, first, moves);
+            }
             if !lost.is_empty() && self.cluster.topology().group.is_some() {
                 // What these clients have cached is unknown, and the new owner will not notify them.
                 self.invalidator().invalidate_everything(|mode| mode == crate::tracking::Mode::Broadcast);

@@ -252,6 +252,23 @@ impl View {
         }
     }
 
+    /// Returns this node's address, and the address and the slots of each node that has some of `lost` now.
+    pub(super) fn transfers(&self, lost: &SlotSet, routing: Routing, config: &Config) -> Vec<[String; 3]> {
+        let nodes = &self.topology.nodes;
+        let address = |node, slot| format!("{}:{}", host(node, routing, config), port(node, slot, routing));
+        let mut runs: Vec<(NodeIndex, u16, u16)> = Vec::new();
+        for (slot, owner) in lost.iter().filter_map(|slot| Some((slot, self.topology.owner(slot)?))) {
+            match runs.last_mut() {
+                Some((node, _, last)) if *node == owner && *last + 1 == slot => *last = slot,
+                _ => runs.push((owner, slot, slot)),
+            }
+        }
+        let describe = |(node, first, last)| {
+            [address(&nodes[0], first), address(&nodes[usize::from(node)], first), format!("{first}-{last}")]
+        };
+        runs.into_iter().map(describe).collect()
+    }
+
     /// Returns the error reply for a redirection.
     #[cold]
     pub(super) fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {

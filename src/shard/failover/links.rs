@@ -2,11 +2,6 @@
 //!
 //! The member logs in as for its other links, and asks for the client's session with `REPLCONF group-session`
 //! (`shard/server/group.rs`).
-//!
-//! Invariants
-//! - No command is sent before the primary has accepted the session, because it would run with the member's rights.
-//! - If a link fails, its client is closed. An unanswered command may have run.
-//! - A link is not read while its client does not read. [`LINGER_TIMEOUT`] after its window, such a client is closed.
 
 use std::net::Shutdown;
 use std::time::Instant;
@@ -14,9 +9,9 @@ use std::time::Instant;
 use socket2::SockRef;
 use tracing::{debug, warn};
 
+use super::PrimaryView;
 use super::places::parse_cursor;
-use super::{Failover, PrimaryView, uses_primary_port};
-use crate::acl::member::{accepts_reply, greeting, user_digest};
+use crate::acl::member::{greeting, user_digest};
 use crate::base::shrinking::Map;
 use crate::base::transit;
 use crate::config::PrimaryAddress;
@@ -25,8 +20,7 @@ use crate::resp::{Proto, Writer};
 use crate::runtime::{Event, SocketId};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::session::upstream::{Link, Owed, Upstream};
-use crate::shard::limits::{FORWARDING_MS, INPUT_POLL, LINGER_TIMEOUT, SWITCH_NOTICE_MS};
+use crate::session::upstream::{Link, Owed, Stage, UNEXPECTED_REPLY, Upstream};
 use crate::shard::push::tracking::{Invalidator, Tracking};
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -58,7 +52,8 @@ impl ClientLinks {
         self.net.check_timeouts(io, Instant::now());
     }
 
-    fn open(&mut self, env: &Env, io: &mut ShardIo, client: &Client, view: &PrimaryView) -> Option<Link> {
+    /// Dials the primary for a client. Returns `None` if the client has lost its user.
+    pub(super) fn open(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, view: &PrimaryView) -> Option<()> {
         let member = view.primary.as_ref()?;
         let PrimaryAddress { host, port } = PrimaryAddress::of_member(member)?;
         let user = client.session.user()?;
@@ -71,7 +66,8 @@ impl ClientLinks {
             if client.session.no_touch { "no-touch" } else { "touch" },
             &view.own_id.to_string(),
         ];
-        let (greeting, greeting_replies) = greeting(&env.config, "group-session", &session);
+        let (greeting, replies) = greeting(&env.config, None, "group-session", &session);
+        let upstream = client.upstream.as_mut()?;
         let target = Target {
             host,
             port,
@@ -84,14 +80,28 @@ impl ClientLinks {
         let socket = self.net.open(io, target);
         self.net.send(io, socket, &greeting);
         self.clients.insert(socket, client.socket);
-        Some(Link { socket, member: member.to_owned(), greeting_replies })
+        upstream.stage = Stage::Greeting { link: Link { socket, member: member.to_owned() }, replies };
+        Some(())
+    }
+
+    /// See [`Advance::Exchange`](super::machine::Advance::Exchange).
+    pub(super) fn exchange(&mut self, io: &mut ShardIo, client: &mut Client, is_last: bool, reads: bool) {
+        let Some(Upstream { stage: Stage::Open(link), unsent, .. }) = client.upstream.as_deref_mut() else { return };
+        self.net.send(io, link.socket, &std::mem::take(unsent));
+        if is_last
+            && self.net.pending_bytes(link.socket) == 0
+            && let Some(fd) = io.borrow_fd(link.socket)
+        {
+            _ = SockRef::from(&fd).shutdown(Shutdown::Write);
+        }
+        if reads { io.start_receiving(link.socket) } else { io.stop_receiving(link.socket) }
     }
 
     /// Closes a client's link, and returns what is left of its session.
     #[inline]
     pub(crate) fn close(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Upstream>> {
-        let mut upstream = client.upstream.take()?;
-        if let Some(link) = upstream.link.take() {
+        let upstream = client.upstream.take()?;
+        if let Some(link) = upstream.stage.link() {
             self.clients.remove(&link.socket);
             self.net.close(io, link.socket);
         }
@@ -99,87 +109,15 @@ impl ClientLinks {
     }
 }
 
-impl Failover {
-    /// Whether a client may be about to leave because of `+switch-master`. Those of the primary port get no such notice.
-    fn awaits_switch(&self, env: &Env, client: &Client) -> bool {
-        !uses_primary_port(env, client)
-            && client.identity.connected_ms < self.view.changed_ms
-            && env.now.steady_ms < self.view.changed_ms + SWITCH_NOTICE_MS
-    }
-
-    /// Opens a forwarded client's link, or sends its commands. Returns false if the client cannot reach the primary.
-    pub(super) fn advance_link(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
-        // A frozen member has lost its clients. Its blocked commands would take elements, and its writes come late.
-        if self.is_orphan(client) {
-            return false;
-        }
-        let deadline_ms = self.window_of(env, client).deadline_ms();
-        let Some(upstream) = &mut client.upstream else { return true };
-        let is_in_time = env.now.steady_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
-        let Some(link) = &upstream.link else {
-            let link =
-                if self.awaits_switch(env, client) { None } else { self.links.open(env, io, client, &self.view) };
-            if let Some(upstream) = &mut client.upstream {
-                upstream.is_held = link.is_none();
-                upstream.link = link;
-            }
-            return is_in_time && !self.view.gateways.is_empty();
-        };
-        if !self.view.gateways.contains(&link.member) {
-            return false;
-        }
-        if link.greeting_replies > 0 {
-            return is_in_time;
-        }
-        self.links.net.send(io, link.socket, &std::mem::take(&mut upstream.unsent));
-        let waits_to_leave = client.paused_by.has(PauseReason::DISMISSED) && client.paused_by.has(PauseReason::BLOCKED);
-        if waits_to_leave
-            && upstream.owed.len() == 1
-            && self.links.net.pending_bytes(link.socket) == 0
-            && let Some(fd) = io.borrow_fd(link.socket)
-        {
-            // The primary then answers the blocked command or drops it, and closes the link. It would drop earlier
-            // replies too.
-            _ = SockRef::from(&fd).shutdown(Shutdown::Write);
-        }
-        if client.paused_by.has(PauseReason::OUTPUT) && !upstream.owed.is_empty() {
-            io.stop_receiving(link.socket);
-            self.needs_check = true;
-            let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
-            // The periodic check is enough for a client that has stopped reading.
-            if env.now.steady_ms < client.traffic.active_ms + linger_ms {
-                io.wake_within(INPUT_POLL);
-                self.mark_due(client.socket);
-            }
-            return env.now.steady_ms < deadline_ms + linger_ms;
-        }
-        io.start_receiving(link.socket);
-        true
-    }
-}
-
 /// Passes the complete replies in a link's input to its client. The error is the reason for closing both.
 fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstream) -> Result<(), String> {
-    const UNEXPECTED: &str = "an unexpected reply";
     let proto = client.session.proto;
+    let input = std::mem::take(&mut upstream.input);
     let mut at = 0;
-    while let Some(length) = upstream.framer.next(&upstream.input[at..]).map_err(|_| UNEXPECTED)? {
-        let reply = &upstream.input[at..at + length];
+    while let Some(length) = upstream.framer.next(&input[at..]).map_err(|_| UNEXPECTED_REPLY)? {
+        let reply = &input[at..at + length];
         at += length;
-        if let Some(link) = upstream.link.as_mut().filter(|link| link.greeting_replies > 0) {
-            let line = reply.trim_ascii_end().escape_ascii().to_string();
-            if !accepts_reply(&line, link.greeting_replies) {
-                return Err(line);
-            }
-            link.greeting_replies -= 1;
-            continue;
-        }
-        if reply.starts_with(b"-") {
-            // The command may have failed before it loaded its script.
-            upstream.scripts.clear();
-        }
-        let owed = if reply.starts_with(b">") { Some(Owed::Deliver) } else { upstream.owed.pop_front() };
-        match owed.ok_or(UNEXPECTED)? {
+        match upstream.take_reply(reply)? {
             Owed::Deliver => clients.write(client, |out| Writer::new(out, proto).raw(reply)),
             Owed::Scan => {
                 clients.write(client, |out| Writer::new(out, proto).raw(reply));
@@ -197,12 +135,10 @@ fn deliver(clients: &mut ClientTable, client: &mut Client, upstream: &mut Upstre
             }
             Owed::NullArray if reply == b"+OK\r\n" => clients.write(client, |out| Writer::new(out, proto).null_array()),
             Owed::Setup if reply == b"+OK\r\n" => {}
-            Owed::NullArray | Owed::Setup => return Err(UNEXPECTED.into()),
+            Owed::NullArray | Owed::Setup => return Err(UNEXPECTED_REPLY.into()),
         }
     }
-    if at > 0 {
-        upstream.input = upstream.input[at..].to_vec();
-    }
+    upstream.input = if at > 0 { input[at..].to_vec() } else { input };
     Ok(())
 }
 

@@ -1,16 +1,16 @@
-//! Decides where a command of a forwarded client runs.
+//! Decides where a command of a forwarded client runs. A command without a place closes the client without running.
 //!
 //! The primary has the client's MULTI block and watched keys, and checks its permissions. This node keeps its login and
 //! its subscriptions. It also answers INFO and ROLE, with which a client of the ordinary port notices the hand-over.
 
-use super::is_fully_forwarded;
+use super::machine::Situation;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Command, Flags, Group, Handler, Server};
 use crate::session::client::Client;
 use crate::session::upstream::Purpose;
 use crate::shard::Env;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Primary,
     Here,
@@ -59,7 +59,7 @@ pub(super) fn usual(env: &Env, id: CommandId, in_multi: bool) -> Place {
 
 /// Returns the place of a command that would succeed on a replica, but that this client means for the primary.
 /// Administrative commands are never forwarded.
-pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Place> {
+pub(super) fn for_client(env: &Env, situation: &Situation<'_>, client: &Client, id: CommandId) -> Option<Place> {
     let command = env.commands.get(id);
     match env.commands.full_name(id) {
         _ if client.identity.purpose != Purpose::Primary => None,
@@ -68,7 +68,7 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
         // this node's files, and would be harmed by a close between SAVE and SHUTDOWN NOSAVE.
         "debug" => Some(Place::Nowhere),
         "save" | "bgsave" | "bgrewriteaof" | "sync" if client.identity.has_forwarded_write => Some(Place::Nowhere),
-        _ if !is_fully_forwarded(env, client) => None,
+        _ if !situation.is_fully_forwarded(client) => None,
         _ if command.flags.has(Flags::ADMIN) => Some(Place::Nowhere),
         // These can end the forwarding, and a close just after their success would be harder to handle.
         "subscribe" | "psubscribe" | "ssubscribe" | "client|tracking" => Some(Place::Nowhere),
@@ -78,8 +78,8 @@ pub(super) fn for_client(env: &Env, client: &Client, id: CommandId) -> Option<Pl
 }
 
 /// Whether the client has queued a command that must not run on a replica.
-pub(super) fn has_block_for_primary(env: &Env, client: &Client) -> bool {
+pub(super) fn has_block_for_primary(env: &Env, situation: &Situation<'_>, client: &Client) -> bool {
     let Some(multi) = &client.block.queued else { return false };
     let mut ids = multi.batch.requests.iter().map(|request| request.command);
-    ids.any(|id| needs_primary(env.commands.get(id)) || for_client(env, client, id).is_some())
+    ids.any(|id| needs_primary(env.commands.get(id)) || for_client(env, situation, client, id).is_some())
 }

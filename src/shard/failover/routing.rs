@@ -1,16 +1,15 @@
 //! Sends a forwarded client's commands to the primary, and follows their effects on its session there.
 //!
-//! Invariants
-//! - A command runs here only when no reply of the primary is outstanding, so replies stay in order.
-//! - Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
+//! Each forwarded command has exactly one reply. The only pushes on a link are invalidations.
 
 use super::Failover;
+use super::machine::{Route, Situation, has_portable_tracking};
 use super::places::{self, Place, is_scan, parse_cursor};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::{Command, Flags, Group, Handler, Server};
-use crate::resp::{Args, OwnedArgs, Proto};
+use crate::resp::{Args, OwnedArgs};
 use crate::session::client::{Blocked, Client, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Owed, Purpose, Upstream};
@@ -19,15 +18,6 @@ use crate::shard::push::tracking::{Invalidator, Tracking};
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Mode, Settings};
-
-/// Whether a link can carry the client's invalidations. Without BCAST, its own reads limit their number.
-pub(super) fn has_portable_tracking(client: &Client) -> bool {
-    client.session.proto == Proto::Resp3
-        && client
-            .tracking
-            .as_ref()
-            .is_some_and(|settings| settings.redirect.is_none() && settings.mode != Mode::Broadcast)
-}
 
 /// Asks the primary to track the reads of a new session.
 fn push_tracking(upstream: &mut Upstream, settings: &Settings) {
@@ -95,15 +85,18 @@ fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Ow
         registry.keep_evictable(args.get(1));
     }
     let name = name.filter(|name| may_use(id) && env.commands.find(name).is_some_and(may_use));
-    let body = name.and_then(|_| registry.body_of(args.get(1)));
     let Some(upstream) = &mut client.upstream else { return };
+    let name = name.filter(|_| upstream.in_multi || !upstream.has_script(args.get(1)));
+    let body = name.and_then(|_| registry.body_of(args.get(1)));
     let mut words = Vec::from_iter(args.iter_from(0));
-    if let (Some(name), Some(body)) = (name, &body)
-        && (upstream.in_multi || upstream.note_script(args.get(1)))
-    {
+    if let (Some(name), Some(body)) = (name, &body) {
+        if !upstream.in_multi {
+            upstream.note_script(args.get(1));
+        }
         words[0] = name;
         words[1] = body;
     }
+    upstream.has_published |= matches!(command.name, "publish" | "spublish");
     upstream.push(&words, owed);
 }
 
@@ -182,42 +175,26 @@ impl Failover {
     /// Routes a command of a forwarded client. Returns `None` if it runs here now.
     #[cold]
     pub(in crate::shard) fn forward(&mut self, env: &Env, client: &mut Client, args: &Args<'_>) -> Option<Step> {
-        let resolved = env.commands.resolve(args).ok();
-        let is_late = env.now.steady_ms >= self.window_of(env, client).deadline_ms();
-        let only_listens = client.subscribed && client.session.proto == Proto::Resp2;
-        self.end_outdated_session(env, client);
-        let upstream = client.upstream.as_ref()?;
-        let place = match resolved {
-            _ if upstream.is_ending => Place::BetweenLinks,
-            _ if is_late => Place::Nowhere,
-            Some((id, _)) => place_of(env, client, upstream, id, args),
-            // The error must abort the block, but a command that is disabled here must not run there.
-            None if upstream.in_multi => Place::Nowhere,
-            None => Place::Here,
+        let id = env.commands.resolve(args).ok().map(|(id, _)| id);
+        let situation = self.situation(env);
+        let place = id.zip(client.upstream.as_deref()).map(|(id, it)| place_of(env, &situation, client, it, id, args));
+        let step = match situation.route(client, place) {
+            Route::Here => return None,
+            Route::AfterEarlierCommands => return Some(Step::after_earlier_commands(client)),
+            Route::Dismiss => return Some(self.dismiss(client)),
+            Route::AfterSession => {
+                client.paused_by.add(PauseReason::SUCCESSOR);
+                Step::Wait
+            }
+            Route::Primary => {
+                push_new(env, client, id?, args);
+                client.traffic.last_command = id;
+                client.clear_caching_flag(&env.commands, id);
+                Step::Done
+            }
         };
-        let runs_here = place == Place::Here || only_listens;
-        if place == Place::Nowhere {
-            Some(self.dismiss(client))
-        } else if place == Place::BetweenLinks {
-            client.upstream.as_mut()?.is_ending = true;
-            client.paused_by.add(PauseReason::SUCCESSOR);
-            self.mark_due(client.socket);
-            Some(Step::Wait)
-        } else if upstream.is_full() || runs_here && !upstream.owed.is_empty() {
-            client.paused_by.add(PauseReason::SUCCESSOR);
-            Some(Step::Wait)
-        } else if runs_here {
-            None
-        } else if !client.output.replies.is_empty() {
-            Some(Step::after_earlier_commands(client))
-        } else {
-            let (id, _) = resolved?;
-            push_new(env, client, id, args);
-            client.traffic.last_command = Some(id);
-            client.clear_caching_flag(&env.commands, Some(id));
-            self.mark_due(client.socket);
-            Some(Step::Done)
-        }
+        self.mark_due(client.socket);
+        Some(step)
     }
 
     /// Ends a session that owes no reply, and lets the client continue.
@@ -275,7 +252,14 @@ impl Shard {
     }
 }
 
-fn place_of(env: &Env, client: &Client, upstream: &Upstream, id: CommandId, args: &Args<'_>) -> Place {
+fn place_of(
+    env: &Env,
+    situation: &Situation<'_>,
+    client: &Client,
+    upstream: &Upstream,
+    id: CommandId,
+    args: &Args<'_>,
+) -> Place {
     let command = env.commands.get(id);
     if is_scan(command) && client.identity.purpose == Purpose::Unknown {
         return Place::Here;
@@ -287,7 +271,7 @@ fn place_of(env: &Env, client: &Client, upstream: &Upstream, id: CommandId, args
     }
     let request = || env.acl_request(id, args, client.session.database);
     let is_denied = || client.session.restricted_user().is_some_and(|user| user.check(&request()).is_err());
-    match places::for_client(env, client, id).unwrap_or_else(|| places::usual(env, id, upstream.in_multi)) {
+    match places::for_client(env, situation, client, id).unwrap_or_else(|| places::usual(env, id, upstream.in_multi)) {
         Place::Here if upstream.is_tracked && command.name == "caching" => Place::Primary,
         Place::Nowhere if !upstream.in_multi && is_denied() => Place::Here,
         Place::BetweenLinks if upstream.has_state() => Place::Nowhere,

@@ -7,6 +7,7 @@
 //! [`mesh`](super) for when each is used.
 
 use std::any::Any;
+use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::acl::Denial;
 use crate::base::transit::Transit;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::journal::log::LogBatch;
-use crate::net::Endpoints;
+use crate::net::{self, Endpoints};
 use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{CONTROL, Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
@@ -221,6 +222,14 @@ pub(crate) struct Arrival {
     pub ends: Endpoints,
     /// The token of the listener that accepted the connection.
     pub listener: u32,
+    /// The member of the group that relays the client.
+    pub via: Option<NonZeroU64>,
+}
+
+impl Arrival {
+    pub(crate) fn accepted(fd: OwnedFd, listener: u32) -> Arrival {
+        Arrival { ends: net::endpoints(&fd), fd, listener, via: None }
+    }
 }
 
 impl Shard {

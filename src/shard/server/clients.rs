@@ -19,6 +19,7 @@ use crate::runtime::{Core, SocketId};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
+use crate::shard::failover::notices::set_notices;
 use crate::shard::limits::INPUT_POLL;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, ask_task, build_reply, on_each};
 use crate::shard::scripts::admin::await_writing_scripts;
@@ -120,6 +121,10 @@ fn client_attribute(env: &Env, client: &mut Client, id: CommandId, args: &Args<'
                 return Err(Error::text("ERR Server is not in import mode"));
             }
             client.set_import_source(Switch::parse(args.get(2))? == Switch::On);
+            writer.ok();
+        }
+        "maint_notifications" => {
+            set_notices(&env.config, client, args)?;
             writer.ok();
         }
         "capa" => {

@@ -11,6 +11,7 @@ use crate::commands::lookup::CommandId;
 use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
+use crate::session::upstream::Path;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::server::{group_events, group_users, reconfigure};
@@ -83,5 +84,5 @@ pub(crate) fn may_debug(config: &Config, client: &Client) -> bool {
 
 fn is_local(client: &Client) -> bool {
     let has_local_address = client.identity.ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-    client.identity.unix_path.is_some() || has_local_address && !client.identity.is_forwarded
+    client.identity.unix_path.is_some() || has_local_address && client.identity.path == Path::Direct
 }

@@ -65,6 +65,7 @@ use crate::observe::{crash, lolwut};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::session::upstream::Path;
 use crate::shard::failover::note_role_query;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::scripts::check_no_busy_locks;
@@ -87,7 +88,7 @@ impl Shard {
                 Ok(())
             });
         }
-        if client.identity.delegated_by.is_some() && self.env.commands.get(id).flags.has(Flags::ADMIN) {
+        if client.identity.path == Path::Delegated && self.env.commands.get(id).flags.has(Flags::ADMIN) {
             return self.answer(client, id, args, |_, _, _| Err(group::DELEGATED));
         }
         if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
@@ -215,7 +216,10 @@ impl Shard {
             }
             Server::ReplConf if group::is_forward_request(&self.env.config, client, args) => {
                 match group::check_forward_request(&self.env, client, args) {
-                    Ok(()) => self.clients.hand_over(client, args, Default::default()),
+                    Ok(()) => {
+                        client.identity.via = self.failover.announced_member(client);
+                        self.clients.hand_over(client, args, Default::default());
+                    }
                     refused => self.answer(client, id, args, |_, _, _| refused),
                 }
             }

@@ -68,6 +68,11 @@ impl<'a> Client<'a> {
         if !is_on_replica && !is_primary {
             return Err(client.interrupt(client.may_see_outage(), 0, "the node is not the primary"));
         }
+        if nodes.plan.topology == Topology::Group && client.rng.chance(2) {
+            // It is refused while `group-client-notices` is off.
+            let request = words("CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none");
+            client.exchange(vec![request], 1, &mut Vec::new())?;
+        }
         Ok(client)
     }
 
@@ -135,12 +140,22 @@ impl<'a> Client<'a> {
             if pause_at == Some(index) {
                 sleep(Duration::from_millis(size_up_to(&mut self.rng, 60) as u64));
             }
-            replies.push(self.conn.read()?);
+            replies.push(self.read_past_notices()?);
             while replies.last().is_some_and(is_push) {
-                replies.push(self.conn.read()?);
+                replies.push(self.read_past_notices()?);
             }
         }
         Ok(())
+    }
+
+    /// A notice may come between any two replies. The client ignores it, and is closed later.
+    fn read_past_notices(&mut self) -> io::Result<Reply> {
+        loop {
+            match self.conn.read()? {
+                Reply::Push(items) if items[0] == Reply::Bulk(b"MOVING".to_vec()) => assert_eq!(items.len(), 4),
+                reply => return Ok(reply),
+            }
+        }
     }
 
     pub(super) fn send(&mut self, commands: Vec<Args>) -> Result<(), Interrupted> {
@@ -149,7 +164,7 @@ impl<'a> Client<'a> {
 
     /// Reads a reply or a push.
     pub(super) fn read(&mut self) -> Result<Reply, Interrupted> {
-        self.conn.read().map_err(|error| self.on_error(self.sent.len(), &error))
+        self.read_past_notices().map_err(|error| self.on_error(self.sent.len(), &error))
     }
 
     fn on_error(&self, index: usize, error: &io::Error) -> Interrupted {

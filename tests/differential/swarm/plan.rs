@@ -108,6 +108,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("active-defrag-ignore-bytes", "1"),
     ("aof-timestamp-enabled", "no|yes"),
     ("auto-aof-rewrite-min-size", "1mb"),
+    ("group-client-notices", "no|yes"),
     ("group-forwarding-time", "7000|3600000"),
     ("hz", "10|100"),
     ("latency-monitor-threshold", "0|1"),

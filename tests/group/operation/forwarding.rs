@@ -157,6 +157,7 @@ fn a_block_runs_on_the_old_primary_only_if_each_of_its_commands_would() {
     assert_eq!(texts(group[old].conn().ok("CONFIG GET maxmemory-samples"))[1], "5");
 }
 
+/// StackExchange.Redis releases a lock in this way, and does not try again after a conflict.
 #[test]
 fn a_hand_over_waits_for_an_open_watch() {
     let group = start(&[]);
@@ -186,6 +187,7 @@ fn a_hand_over_does_not_wait_for_an_idle_watch() {
     });
 }
 
+/// StackExchange.Redis keeps a connection to each member, and asks for its role only once a minute, or after a close.
 #[test]
 fn a_promoted_member_closes_the_clients_that_take_it_for_a_replica() {
     let mut group = start(&[]);

@@ -170,7 +170,7 @@ impl NodeLinks {
             && let Some(node) = PrimaryAddress::of_member(address)
         {
             let socket = self.links.open(io, target(config, node));
-            let (greeting, replies) = greeting(config, "cluster-link", &["to", recipient]);
+            let (greeting, replies) = greeting(config, None, "cluster-link", &["to", recipient]);
             self.links.send(io, socket, &greeting);
             (link.socket, link.replies, link.dial_at_ms) = (Some(socket), replies, now_ms + REDIAL_MS);
             self.connections.insert(socket, Connection { dialled: Some(to.clone()), ..Connection::default() });

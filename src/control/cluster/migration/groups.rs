@@ -92,7 +92,7 @@ impl Migrations {
             io,
             address,
             &env.config,
-            greeting(&env.config, "cluster-copy", &["for", &job.name]),
+            greeting(&env.config, None, "cluster-copy", &["for", &job.name]),
         );
         // A group's primary always logs its writes.
         self.journal = Switch::On(0);

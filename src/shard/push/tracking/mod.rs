@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-pub(crate) use output::{send_missed_invalidations, write_last_invalidation};
+pub(crate) use output::{push_after_replies, send_missed_invalidations, write_last_invalidation};
 
 use self::departures::Departures;
 use self::renewal::Renewal;

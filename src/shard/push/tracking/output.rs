@@ -78,6 +78,16 @@ pub(super) fn report_broken_redirect(env: &Env, clients: &mut ClientTable, clien
     }
 }
 
+/// Writes a push after the replies to all commands that the client has begun.
+pub(crate) fn push_after_replies(
+    env: &Env,
+    clients: &mut ClientTable,
+    client: &mut Client,
+    write: impl FnOnce(&mut Writer<'_>),
+) {
+    push(env, clients, client, Place::Last, write);
+}
+
 /// Writes a push into a client's output, never inside a reply.
 fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place, write: impl FnOnce(&mut Writer<'_>)) {
     if client.output.overflow.is_some() || client.paused_by.has(PauseReason::ENDING) {

@@ -1,6 +1,6 @@
-//! redis-rs's cluster client, with its default settings. `tests/clients` runs other clients.
+//! redis-rs's cluster client with its default settings, and the notices for other libraries. `tests/clients` runs other clients.
 
-use super::{SLOT_B, fail_over, members, start};
+use super::{SLOT_B, after, fail_over, members, primary, start};
 use crate::common::wait_until;
 use redis::cluster::ClusterClient;
 use std::collections::BTreeSet;
@@ -69,4 +69,22 @@ fn redis_rs_works_through_transfers_and_failovers() {
     let stored: BTreeSet<u64> = list.iter().map(|item| item.text().parse().unwrap()).collect();
     println!("{} acknowledged, {} sent twice, errors: {errors:?}", acknowledged.len(), list.len() - stored.len());
     assert_eq!(acknowledged.difference(&stored).count(), 0);
+}
+
+#[test]
+fn a_transfer_is_reported_to_the_clients_that_ask_and_a_failover_is_not() {
+    let cluster = start(&[("shards", "2")]);
+    let [source, target] = [0, 1].map(|group| primary(&cluster[group]));
+    let [mut asking, mut other] =
+        ["HELLO 3; CLIENT MAINT_NOTIFICATIONS ON", "HELLO 3"].map(|lines| after(source, lines));
+    cluster.move_slots(0, 1, 3300..=3310);
+    let notice = asking.read().unwrap().items();
+    assert_eq!(notice[0].text(), "SMIGRATED");
+    let [transfer] = &notice[2].items()[..] else { panic!("{notice:?}") };
+    let words = Vec::from_iter(transfer.items().iter().map(|word| word.text()));
+    assert_eq!(words, [&source.address, &target.address, "3300-3310"]);
+    fail_over(&cluster[0]);
+    for conn in [&mut asking, &mut other] {
+        assert_eq!(conn.ok("PING").text(), "PONG");
+    }
 }
