@@ -65,7 +65,7 @@ pub(crate) fn begins_login(config: &Config, args: &Args<'_>) -> bool {
 }
 
 /// Returns whether a link can be opened after the reply `line`. `owed` counts it and the later replies to the
-/// [`login_commands`] and to the request after them.
+/// [`greeting`]. Earlier releases refuse its first command, and any other refusal also fails the request at its end.
 pub(crate) fn accepts_reply(line: &str, owed: usize) -> bool {
     line == "+OK" || owed > 2 && ["-NOAUTH", "-NOPERM", "-ERR syntax"].iter().any(|code| line.starts_with(code))
 }

@@ -618,13 +618,9 @@ directives! {
     /// applies only to clients of `group-primary-port`.
     group_forwarding_time: u64 =
         ("group-forwarding-time", [], Kind::Number { min: 0, max: 315_360_000_000 }, "7000", Runtime, Group),
-    /// Whether a group asks client libraries to reconnect before a hand-over or a shutdown closes their connections.
-    /// Only those that have sent CLIENT MAINT_NOTIFICATIONS are asked.
+    /// Whether a group notifies client libraries before a planned close, and after a transfer of slots. Only those that
+    /// have sent CLIENT MAINT_NOTIFICATIONS are notified.
     group_client_notices: bool = ("group-client-notices", [], Kind::YesNo, "yes", Runtime, Group),
-    /// The HOST:PORT at which all clients reach the primary ports, usually a load balancer's. Libraries such as
-    /// node-redis get a notice only with this address, and keep using it.
-    group_primary_endpoint: String =
-        ("group-primary-endpoint", [], Kind::Name(Name::Endpoint), "", Runtime, Group),
     /// Whether a change of users on a group's primary reaches all members, and in a cluster all groups. After the first
     /// change, the group's users replace those of the configuration. All members need the same value.
     group_replicate_acl: bool = ("group-replicate-acl", [], Kind::YesNo, "no", Start, Group),

@@ -13,8 +13,6 @@ pub enum Name {
     Host,
     /// An IP address or a short host name.
     Address,
-    /// A host name or an IPv4 address, and a port.
-    Endpoint,
     Ipv4,
     Ipv6,
     Label,
@@ -36,10 +34,6 @@ impl Name {
             Name::Address if text.len() > MAX_ADDRESS_BYTES || !has_only(b"-._:") => {
                 Err("argument must be an IP address, or a host name of at most 45 characters")
             }
-            // Libraries split the text at its first colon.
-            Name::Endpoint if text.starts_with('[') || super::PrimaryAddress::of_member(text).is_none() => {
-                Err("argument must be HOST:PORT, with a host name or an IPv4 address")
-            }
             Name::Ipv4 if text.parse::<Ipv4Addr>().is_err() => Err("Invalid IPv4 address"),
             Name::Ipv6 if text.parse::<Ipv6Addr>().is_err() => Err("Invalid IPv6 address"),
             Name::Label if text.len() > MAX_NAME_BYTES => Err("Announced names must be less than 256 characters"),
@@ -53,7 +47,6 @@ impl Name {
         match self {
             Name::Host => "a host name",
             Name::Address => "an IP address or a short host name",
-            Name::Endpoint => "HOST:PORT",
             Name::Ipv4 => "an IPv4 address",
             Name::Ipv6 => "an IPv6 address",
             Name::Label => "letters, digits and -._:/",

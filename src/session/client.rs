@@ -13,7 +13,7 @@ use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::{InputBlocks, QueryBuffer};
 use super::reply_queue::Replies;
-use super::upstream::{Notices, Path, Purpose, Upstream};
+use super::upstream::{Path, Purpose, Upstream};
 use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
@@ -176,7 +176,8 @@ pub(crate) struct Identity {
     /// The ID of the member on that path. Earlier releases relay without it.
     pub via: Option<NonZeroU64>,
     pub purpose: Purpose,
-    pub notices: Notices,
+    /// Whether the client has sent CLIENT MAINT_NOTIFICATIONS ON.
+    pub wants_notices: bool,
     /// Whether this member of a group has told the client that it is a replica.
     pub was_told_replica: bool,
     /// Whether a command that may write has been forwarded for it since this member was last the primary.
@@ -435,7 +436,7 @@ impl Client {
             was_told_replica: false,
             has_forwarded_write: false,
             via: None,
-            notices: Notices::Off,
+            wants_notices: false,
             purpose: Purpose::ThisNode,
             is_member: false,
             has_begun_member_login: false,
@@ -652,7 +653,7 @@ impl Client {
     /// Restores the state of a new connection, for RESET.
     pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
-        self.identity.notices = Notices::Off;
+        self.identity.wants_notices = false;
         (self.identity.is_member, self.identity.has_begun_member_login) = (false, false);
         // As in Redis, RESET cancels CLIENT REPLY OFF, so RESET itself gets a reply. A preceding CLIENT REPLY SKIP
         // still suppresses that reply.

@@ -32,14 +32,6 @@ pub(crate) enum Purpose {
     Astray,
 }
 
-/// What a client has asked for with CLIENT MAINT_NOTIFICATIONS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Notices {
-    Off,
-    On,
-    WithoutEndpoint,
-}
-
 /// What becomes of a reply from the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owed {

@@ -382,7 +382,7 @@ pub(crate) const LAST_WATCH_MS: u64 = 50;
 /// The longest time that a former primary forwards the clients of its ordinary port, and the default of
 /// `group-forwarding-time`. Clients that poll for the primary, and load balancers, take up to 6 seconds to notice.
 pub const FORWARDING_MS: u64 = 7000;
-/// How long it forwards or redirects before an exit. Docker allows 10 seconds, which must include the final save.
+/// How long a member forwards, redirects or relays before an exit. Docker allows 10 seconds, with the final save.
 pub const EXIT_FORWARDING_MS: u64 = 2000;
 /// How much longer it waits for a busy client to become idle.
 pub const FORWARDING_GRACE_MS: u64 = 1000;
@@ -400,8 +400,10 @@ pub const RESUBSCRIPTION_MS: u64 = 100;
 /// The time from a hand-over or the start of a shutdown to the clients' notices. Load balancers must first have stopped
 /// choosing that member.
 pub const NOTICE_DELAY_MS: u64 = 1000;
-/// The time that a notice gives, which fits into [`EXIT_FORWARDING_MS`]. Libraries reconnect after half of it.
+/// The time that a notice gives, which fits into [`EXIT_FORWARDING_MS`]. redis-py reconnects after half of it.
 pub(crate) const NOTICE_SECONDS: i64 = 1;
+/// The most ranges of slots in a notice. Each client gets a copy, so a more scattered transfer is not reported.
+pub const MAX_REPORTED_RANGES: usize = 64;
 /// For how long after a time without a primary a new client may still be dialling the last address that it knew.
 pub(crate) const STALE_ADDRESS_MS: u64 = 2000;
 /// The age from which a connection that cannot reach the primary is closed. It limits the rate of reconnections.

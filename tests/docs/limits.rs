@@ -570,6 +570,11 @@ fn groups() -> Table {
             "They are closed after their outstanding replies.",
         )
         .row(
+            "ranges of slots in a [notice](clients.md#notices)",
+            shard::MAX_REPORTED_RANGES,
+            "The transfer is not reported, and clients follow redirections.",
+        )
+        .row(
             "unfinished scans of a forwarded client",
             shard::MAX_OPEN_CURSORS,
             "The oldest cursor is forgotten. Continuing that scan closes the client.",

@@ -201,6 +201,32 @@ fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
     assert_eq!(conn.ok("LLEN jobs").int(), 1);
 }
 
+/// A library that resends its unanswered commands would run the rest of the transaction on its next connection.
+#[test]
+fn forwarding_ends_between_two_transactions() {
+    let group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "3600000")]);
+    // A slow machine may need another attempt, because the wait for a transaction is limited.
+    wait_until("only the start of a transaction is refused", || {
+        let old = group.settle();
+        let mut conn = through(&group, old);
+        conn.ok("PING");
+        make_primary(&group, (old + 1) % 3);
+        conn.ok("WATCH n");
+        group[old].set("group-forwarding-time", "0");
+        let mut transaction = || {
+            std::thread::sleep(Duration::from_millis(150));
+            let mut lines = ["MULTI", "INCR n", "EXEC\r\nWATCH n"].into_iter();
+            let is_whole =
+                lines.all(|line| conn.send_raw(format!("{line}\r\n").as_bytes()).and_then(|()| conn.read()).is_ok());
+            (is_whole, is_whole && conn.read().is_ok())
+        };
+        let mut outcomes = std::iter::repeat_with(&mut transaction);
+        let is_between = outcomes.find(|(_, continues)| !continues).is_some_and(|(is_whole, _)| is_whole);
+        group[old].set("group-forwarding-time", "3600000");
+        is_between
+    });
+}
+
 /// Releases before 0.5.0 end their relays just after a hand-over, with the replies that are on their way.
 #[test]
 fn a_client_that_an_earlier_release_relays_is_not_forwarded() {

@@ -103,7 +103,9 @@ const CLIENT: &[Command] = &[
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     client("maint_notifications", -3)
         .about("8.0.0", COMPLEXITY_O1, "Asks for a notice before a planned event closes this connection.")
-        .syntax("<ON | OFF> [MOVING-ENDPOINT-TYPE type]"),
+        .syntax("<ON | OFF> [MOVING-ENDPOINT-TYPE type]")
+        // Libraries send it unasked, so it needs no permission. Notices need HELLO, and with that a login.
+        .flags(Flags::NO_AUTH),
     client("no-evict", 3)
         .about("7.0.0", COMPLEXITY_O1, "Exempts this connection from being closed to save memory.")
         .syntax("<ON | OFF>")

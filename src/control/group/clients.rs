@@ -20,6 +20,8 @@ pub(super) struct ClientFeed {
     /// The number of shards that have it.
     shards: usize,
     has_handed_over: bool,
+    /// When this member began to shut down.
+    exit_ms: Option<u64>,
 }
 
 impl ClientFeed {
@@ -32,6 +34,7 @@ impl ClientFeed {
         is_exiting: bool,
     ) {
         let now_ms = clock::steady_ms();
+        self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
         let mut window = self.published.window;
         let has_just_handed_over =
             !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
@@ -84,9 +87,7 @@ impl ClientFeed {
     /// Whether an exit should wait, so that the clients that this member relays can act on the primary's notice.
     pub(super) fn awaits_relayed_clients(&self, env: &Env) -> bool {
         let relays = env.shared.process.group_ports.as_ref().map_or(0, |ports| ports.relays());
-        let view = &self.published;
-        let exit_ms = view.members.iter().find(|member| member.id == view.own_id).and_then(|own| own.exit_ms);
-        let is_early = exit_ms.is_none_or(|exit_ms| clock::steady_ms() < exit_ms + EXIT_FORWARDING_MS);
-        env.config.sends_notices() && view.primary.is_some() && relays > 0 && is_early
+        let is_early = self.exit_ms.is_none_or(|exit_ms| clock::steady_ms() < exit_ms + EXIT_FORWARDING_MS);
+        env.config.sends_notices() && self.published.primary.is_some() && relays > 0 && is_early
     }
 }

@@ -28,6 +28,7 @@ pub(super) use removal::SlotRemover;
 pub(crate) use removal::{await_removal, drop_slots, flush_slot};
 
 use super::data::Data;
+use super::failover::notices::report_transfers;
 use super::limits::TRACKING_EVICTIONS_PER_ROUND;
 use super::{Env, Shard, ShardIo};
 use crate::commands::Error;
@@ -109,9 +110,10 @@ impl Shard {
             let lost = before.slots_of_self_or_primary().difference(&self.cluster.view.slots_of_self_or_primary());
             self.tracking.lose_slots(lost.iter());
             self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
-            if let Some(first) = lost.iter().next().filter(|_| self.env.serves_as_primary()) {
-                let moves = |routing| self.cluster.view.transfers(&lost, routing, &self.env.config);
-                super::failover::notices::report_transfers(&self.env, &mut self.clients, first, moves);
+            if self.env.serves_as_primary() {
+                let view = &self.cluster.view;
+                let address = |node, slot, routing| view.address(node, slot, routing, &self.env.config);
+                report_transfers(&self.env, &mut self.clients, &view.ranges_by_owner(&lost), address);
             }
             if !lost.is_empty() && self.cluster.topology().group.is_some() {
                 // What these clients have cached is unknown, and the new owner will not notify them.

@@ -2,6 +2,7 @@
 //! topology. Their order and error texts match Redis and Valkey. Applies `cluster-allow-reads-when-down`,
 //! `cluster-allow-pubsubshard-when-down` and `cluster-preferred-endpoint-type`. `checks.rs` calls the rules.
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
 use crate::commands::traits::CombinedFlags;
@@ -252,29 +253,29 @@ impl View {
         }
     }
 
-    /// Returns this node's address, and the address and the slots of each node that has some of `lost` now.
-    pub(super) fn transfers(&self, lost: &SlotSet, routing: Routing, config: &Config) -> Vec<[String; 3]> {
-        let nodes = &self.topology.nodes;
-        let address = |node, slot| format!("{}:{}", host(node, routing, config), port(node, slot, routing));
-        let mut runs: Vec<(NodeIndex, u16, u16)> = Vec::new();
-        for (slot, owner) in lost.iter().filter_map(|slot| Some((slot, self.topology.owner(slot)?))) {
-            match runs.last_mut() {
-                Some((node, _, last)) if *node == owner && *last + 1 == slot => *last = slot,
-                _ => runs.push((owner, slot, slot)),
+    /// Splits `slots` into ranges with one owner each. Slots without an owner are left out.
+    pub(super) fn ranges_by_owner(&self, slots: &SlotSet) -> Vec<(NodeIndex, RangeInclusive<u16>)> {
+        let mut ranges: Vec<(NodeIndex, RangeInclusive<u16>)> = Vec::new();
+        for (slot, owner) in slots.iter().filter_map(|slot| Some((slot, self.topology.owner(slot)?))) {
+            match ranges.last_mut() {
+                Some((node, range)) if *node == owner && range.end() + 1 == slot => *range = *range.start()..=slot,
+                _ => ranges.push((owner, slot..=slot)),
             }
         }
-        let describe = |(node, first, last)| {
-            [address(&nodes[0], first), address(&nodes[usize::from(node)], first), format!("{first}-{last}")]
-        };
-        runs.into_iter().map(describe).collect()
+        ranges
+    }
+
+    /// Returns the address at which a client finds a slot on a node.
+    pub(super) fn address(&self, node: NodeIndex, slot: u16, routing: Routing, config: &Config) -> String {
+        let node = &self.topology.nodes[usize::from(node)];
+        format!("{}:{}", host(node, routing, config), port(node, slot, routing))
     }
 
     /// Returns the error reply for a redirection.
     #[cold]
     pub(super) fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {
-        let to = |code: &str, slot: u16, node: NodeIndex| {
-            let node = &self.topology.nodes[usize::from(node)];
-            Error::with(format!("{code} {slot} {}:{}", host(node, routing, config), port(node, slot, routing)))
+        let to = |code: &str, slot, node| {
+            Error::with(format!("{code} {slot} {}", self.address(node, slot, routing, config)))
         };
         match redirect {
             Redirect::Moved(slot, node) => to("MOVED", slot, node),

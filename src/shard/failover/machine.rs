@@ -194,7 +194,7 @@ impl Situation<'_> {
         let serves = self.standing == Standing::Primary;
         let is_over = if self.is_orphan(client) {
             true
-        } else if self.wants_primary(client) && !serves {
+        } else if self.wants_primary(client) && (!serves || client.upstream.is_some()) {
             let window = self.window_of(client);
             // A replica delivers published messages, but not all keyspace events, and the primary does not count them.
             let misses_events = client.subscribed
@@ -271,12 +271,18 @@ impl Situation<'_> {
 
     /// Whether a planned event will close the client, and load balancers have had time to notice that event.
     pub(super) fn is_time_for_notice(&self, client: &Client) -> bool {
-        let is_forwarded = self.needs_other_member(client) && self.has_just_handed_over();
-        let hand_over_ms = is_forwarded.then_some(self.view.window.began_ms);
+        let window = self.window_of(client);
+        let ends_soon = self.needs_other_member(client) && self.now_ms + FORWARDING_MS >= window.end_ms;
+        let hand_over_ms = ends_soon.then_some(window.began_ms);
         let exit_ms = client.identity.via.and_then(|relay| self.view.member(relay)?.exit_ms);
         // A later client may come back by the same way, and would be asked again and again.
         let is_due = |event_ms| client.identity.connected_ms <= event_ms && self.now_ms >= event_ms + NOTICE_DELAY_MS;
         hand_over_ms.is_some_and(is_due) || exit_ms.is_some_and(is_due)
+    }
+
+    /// Whether a transaction that begins now might be cut in two. Libraries that resend commands would run its rest alone.
+    pub(super) fn is_too_late_for_transaction(&self, client: &Client) -> bool {
+        self.now_ms >= self.window_of(client).end_ms + FORWARDING_GRACE_MS / 2
     }
 
     /// Whether this member has just handed over, so that clients may still mistake it for the primary.
@@ -377,16 +383,17 @@ impl Situation<'_> {
     /// Whether a client may be about to leave because of `+switch-master`. Those of the primary port get no such notice.
     fn awaits_switch(&self, client: &Client) -> bool {
         let is_slow = client.identity.lib_name.starts_with("node-redis");
-        !self.uses_primary_port(client)
-            && client.identity.connected_ms < self.view.changed_ms
-            && self.now_ms < self.view.changed_ms + if is_slow { SLOW_SWITCH_NOTICE_MS } else { SWITCH_NOTICE_MS }
+        let wait_ms = if is_slow { SLOW_SWITCH_NOTICE_MS } else { SWITCH_NOTICE_MS };
+        // The commands must still be forwarded before the window's deadline.
+        let until_ms = (self.view.changed_ms + wait_ms).min(self.view.window.end_ms + FORWARDING_GRACE_MS / 2);
+        !self.uses_primary_port(client) && client.identity.connected_ms < self.view.changed_ms && self.now_ms < until_ms
     }
 
     /// Returns whether to close a client that may be closed from `idle_ms` on while it is idle, and from `busy_ms` on anyway.
     fn is_time_to_close(&self, connection: &Connection, idle_ms: u64, busy_ms: u64) -> bool {
         let client = &connection.client;
         let is_idle = is_between_commands(connection)
-            && !client.upstream.as_ref().map_or(client.session.modes.in_multi, |upstream| upstream.in_multi)
+            && !client.upstream.as_deref().map_or(client.session.modes.in_multi, Upstream::has_state)
             && self.now_ms >= client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS;
         let close_ms = if is_idle { idle_ms } else { busy_ms };
         self.now_ms >= close_ms.max(client.identity.connected_ms + MIN_CONNECTION_MS)
@@ -471,6 +478,14 @@ mod tests {
             let mut opens = |after_ms| advance_after(&view, after_ms, &mut connection) == Advance::OpenLink;
             assert_eq!((0..2000).find(|after_ms| opens(*after_ms)), Some(hold_ms), "{library}");
         }
+    }
+
+    #[test]
+    fn that_time_ends_within_a_short_window() {
+        let (mut view, mut connection) = after_hand_over(6379);
+        view.window.end_ms = view.window.began_ms;
+        connection.client.identity.lib_name = "node-redis".into();
+        assert_eq!(advance_after(&view, FORWARDING_GRACE_MS / 2, &mut connection), Advance::OpenLink);
     }
 
     #[test]

@@ -93,13 +93,14 @@ impl Failover {
         self.view.is_down(member)
     }
 
-    /// Returns the member whose address a connection has announced with REPLCONF.
+    /// Returns the member whose address a connection has announced with REPLCONF. A removed member gets an ID that no
+    /// member has.
     pub(super) fn announced_member(&self, client: &Client) -> Option<NonZeroU64> {
         let announced = client.identity.capabilities.as_deref()?;
         let address = PrimaryAddress { host: announced.ip_address.clone(), port: announced.listening_port };
         let member =
             self.view.members.iter().find(|it| PrimaryAddress::of_member(&it.address).as_ref() == Some(&address));
-        NonZeroU64::new(member?.id)
+        Some(member.and_then(|member| NonZeroU64::new(member.id)).unwrap_or(NonZeroU64::MAX))
     }
 
     /// Records which node a client has come for. Cluster clients follow redirections instead.
@@ -255,7 +256,11 @@ impl Shard {
         let client = &mut connection.client;
         match advance {
             Advance::Nothing => {}
-            Advance::BeginSession => _ = self.begin_forwarding(io, client),
+            Advance::BeginSession => {
+                if self.begin_forwarding(io, client) {
+                    io.tick_again();
+                }
+            }
             Advance::OpenLink => return failover.links.open(env, io, client, &failover.view).is_some(),
             Advance::Exchange { is_last, reading } => {
                 failover.links.exchange(io, client, is_last, reading == Reading::On);

@@ -2,11 +2,14 @@
 //!
 //! | push | meaning |
 //! |---|---|
-//! | `MOVING sequence seconds endpoint` | A planned event will close the connection. With a null endpoint, the library dials its configured address again. |
+//! | `MOVING sequence seconds null` | A planned event will close the connection, so dial the configured address again. |
 //! | `SMIGRATED sequence [[source, target, slots], ...]` | Slots have moved to another group. |
 //!
-//! A wrong notice is worse than none, so each library gets only a form that `tests/clients` has shown it to survive.
-//! The protocol's other pushes only lengthen timeouts, and a group's pauses are shorter than those.
+//! A wrong notice is worse than none, so `MOVING` goes only to redis-py, which replaces a connection between two uses.
+//! node-redis 6.4 cannot reconnect ever after. Lettuce and ioredis would move in the middle of a transaction, and like
+//! go-redis they need no notice. The protocol's other pushes only lengthen timeouts, which outlast a group's pauses anyway.
+
+use std::ops::RangeInclusive;
 
 use super::machine::Situation;
 use crate::commands::clients::Switch;
@@ -16,15 +19,12 @@ use crate::resp::{Args, Proto, Writer};
 use crate::session::Routing;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::session::upstream::Notices;
 use crate::shard::Env;
-use crate::shard::limits::NOTICE_SECONDS;
+use crate::shard::limits::{MAX_REPORTED_RANGES, NOTICE_SECONDS};
 use crate::shard::push::tracking::push_after_replies;
-use crate::slots::SLOTS;
+use crate::slots::{NodeIndex, SLOTS, Topology};
 
-/// The beginnings of the names of the libraries that accept a null endpoint without asking for it. It ends the process
-/// of node-redis.
-const ACCEPT_NULL: [&str; 4] = ["go-redis", "ioredis", "Lettuce", "redis-py"];
+const MOVING_LIBRARY: &str = "redis-py";
 const ENDPOINT_TYPES: [&str; 5] = ["internal-ip", "internal-fqdn", "external-ip", "external-fqdn", "none"];
 
 /// `CLIENT MAINT_NOTIFICATIONS <ON | OFF> [moving-endpoint-type type]`
@@ -36,40 +36,24 @@ pub(in crate::shard) fn set_notices(config: &Config, client: &mut Client, args: 
     } else if is_on && !config.sends_notices() {
         return Err(Error::text("ERR Only a group with 'group-client-notices yes' sends maintenance notifications."));
     }
-    client.identity.notices = match args.len() {
-        _ if !is_on => Notices::Off,
-        5 if args.is(4, "none") => Notices::WithoutEndpoint,
-        _ => Notices::On,
-    };
+    client.identity.wants_notices = is_on;
     Ok(())
 }
 
 fn listens(env: &Env, client: &Client) -> bool {
-    client.identity.notices != Notices::Off && client.session.proto == Proto::Resp3 && env.config.sends_notices()
-}
-
-fn is_known(client: &Client) -> bool {
-    ACCEPT_NULL.iter().any(|name| client.identity.lib_name.starts_with(name))
-}
-
-fn takes_null(client: &Client) -> bool {
-    is_known(client) || client.identity.notices == Notices::WithoutEndpoint
+    client.identity.wants_notices && client.session.proto == Proto::Resp3 && env.config.sends_notices()
 }
 
 pub(super) fn is_due(env: &Env, situation: &Situation<'_>, client: &Client) -> bool {
-    let has_endpoint = || !env.config.group_primary_endpoint.is_empty() && situation.uses_primary_port(client);
     listens(env, client)
-        && situation.is_time_for_notice(client)
-        && (takes_null(client) || has_endpoint())
-        // node-redis forgets its subscriptions and a SELECT, and keeps a cache that its new connection does not track.
+        && client.identity.lib_name.starts_with(MOVING_LIBRARY)
         && !client.is_listening()
-        && (is_known(client) || client.session.database == 0 && client.tracking.is_none())
+        && situation.is_time_for_notice(client)
 }
 
-/// Sends a client its only notice.
+/// Sends a client its only `MOVING`.
 pub(super) fn send(env: &Env, clients: &mut ClientTable, client: &mut Client) {
-    let takes_null = takes_null(client);
-    client.identity.notices = Notices::Off;
+    client.identity.wants_notices = false;
     // redis-py acts once per sequence number, for all connections of a pool, so each event needs another.
     let sequence = env.now.unix_ms / 1000;
     push_after_replies(env, clients, client, |out: &mut Writer<'_>| {
@@ -77,32 +61,35 @@ pub(super) fn send(env: &Env, clients: &mut ClientTable, client: &mut Client) {
         out.bulk_str("MOVING");
         out.int(sequence as i64);
         out.int(NOTICE_SECONDS);
-        if takes_null { out.null() } else { out.bulk_str(&env.config.group_primary_endpoint) }
+        out.null();
     });
 }
 
-/// Tells the clients of a cluster's primary where its slots have gone. `moves` returns the source, the target and the
-/// slots of each transfer, with the addresses that the client uses.
+/// Tells the clients of a cluster's primary which nodes have its former slots. `address` names a node for a client.
 pub(in crate::shard) fn report_transfers(
     env: &Env,
     clients: &mut ClientTable,
-    first_slot: u16,
-    moves: impl Fn(Routing) -> Vec<[String; 3]>,
+    moved: &[(NodeIndex, RangeInclusive<u16>)],
+    address: impl Fn(NodeIndex, u16, Routing) -> String,
 ) {
+    // Without a notice, clients follow redirections.
+    let Some((_, first)) = moved.first().filter(|_| moved.len() <= MAX_REPORTED_RANGES) else { return };
     // Libraries act once per sequence number, so all shards should give the same, and other transfers another.
-    let sequence = env.now.unix_ms / 1000 * u64::from(SLOTS) + u64::from(first_slot);
+    let sequence = env.now.unix_ms / 1000 * u64::from(SLOTS) + u64::from(*first.start());
     let listeners = clients.iter().map(|connection| &connection.client).filter(|client| listens(env, client));
     for socket in Vec::from_iter(listeners.map(|client| client.socket)) {
         clients.with_client(socket, |clients, client| {
-            let moves = moves(client.routing);
+            let routing = client.routing;
             push_after_replies(env, clients, client, |out| {
                 out.push(3);
                 out.bulk_str("SMIGRATED");
                 out.int(sequence as i64);
-                out.array(moves.len());
-                for words in &moves {
-                    out.array(words.len());
-                    words.iter().for_each(|word| out.bulk_str(word));
+                out.array(moved.len());
+                for (owner, range) in moved {
+                    out.array(3);
+                    out.bulk_str(&address(Topology::MYSELF, *range.start(), routing));
+                    out.bulk_str(&address(*owner, *range.start(), routing));
+                    out.bulk_str(&format!("{}-{}", range.start(), range.end()));
                 }
             });
         });

@@ -269,6 +269,10 @@ fn place_of(
     if has_unknown_cursor || is_scan(command) && upstream.in_multi {
         return Place::Nowhere;
     }
+    let begins_transaction = matches!(command.handler, Handler::Server(Server::Multi | Server::Watch));
+    if begins_transaction && !upstream.has_state() && situation.is_too_late_for_transaction(client) {
+        return Place::Nowhere;
+    }
     let request = || env.acl_request(id, args, client.session.database);
     let is_denied = || client.session.restricted_user().is_some_and(|user| user.check(&request()).is_err());
     match places::for_client(env, situation, client, id).unwrap_or_else(|| places::usual(env, id, upstream.in_multi)) {

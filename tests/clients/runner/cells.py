@@ -73,8 +73,7 @@ class Cell:
 
     @property
     def needs_haproxy(self) -> bool:
-        # A notice sends node-redis to `group-primary-endpoint`.
-        return self.route in ("haproxy", "role") or self.name.startswith("node-redis/primary/")
+        return self.route in ("haproxy", "role")
 
     def works(self, now: float) -> bool:
         since = now - STEADY_SECONDS

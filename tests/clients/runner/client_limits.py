@@ -30,7 +30,7 @@ class Limit:
 
 LIMITS = {
     "end-of-forwarding": Limit(
-        "(predis|phpredis|jedis|rueidis|glide)/(primary|haproxy)/.*|node-redis/(primary|haproxy)/cache",
+        "(predis|phpredis|jedis|rueidis|glide|node-redis)/(primary|haproxy)/.*",
         "failover|sentinel-failover|rolling-restart",
         source="They get no notice, and pass on the close of a connection without repeating its command.",
         remedy="Repeat after an error, or set a long group-forwarding-time.",

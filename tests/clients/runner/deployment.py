@@ -14,7 +14,7 @@ from typing import Any
 
 from group_writers import REPLY_SECONDS, WAIT_SECONDS, Connection, wait
 
-from .hosts import CLIENT_HOST, HOSTS, make_certificates, on, run
+from .hosts import HOSTS, make_certificates, on, run
 
 PORT = 6379
 PRIMARY_PORT = 6380
@@ -157,9 +157,6 @@ class Deployment:
                 for arguments in programs
             ]
         wait(f"{host} answers", lambda: self.ask(host, "INFO server"))
-        # Redis and released builds lack the directive.
-        if self.ask(host, "CONFIG GET group-primary-endpoint") == ["group-primary-endpoint", ""]:
-            self.ask(host, f"CONFIG SET group-primary-endpoint {address(CLIENT_HOST)}")
 
     def send(self, host: str, how: signal.Signals) -> None:
         for process in self.processes[host]:

@@ -23,7 +23,7 @@ NO_ERROR = "$"
 # Some libraries end a subscription with an error, and expect the application to subscribe again.
 RESUBSCRIPTION = r"\S+/s?subscribe: (?!unhandled|uncaught)"
 # Of these clients, only a blocked command or a subscription may fail when HAProxy's primary stops.
-WITHOUT_NOTICES = r"(?!(redis-py|go-redis|lettuce|spring|ioredis|node-redis)/haproxy/(?!pop|subscribe))"
+OUTSIDE_HAPROXY = r"(?!(redis-py|go-redis|lettuce|spring|ioredis|node-redis)/haproxy/(?!pop|subscribe))"
 # A replica's fault outlasts every timeout of the group, and of Redis's Sentinels.
 REPLICA_FAULT_SECONDS = 5
 
@@ -212,7 +212,7 @@ EVENTS = {
     "sentinel-failover": Event(
         sentinel_failover, "group", allowed_errors=RESUBSCRIPTION, watch_seconds=HAND_OVER_SECONDS, dials_primary=True
     ),
-    "rolling-restart": Event(rolling_restart, allowed_errors=WITHOUT_NOTICES),
+    "rolling-restart": Event(rolling_restart, allowed_errors=OUTSIDE_HAPROXY),
     "kill": Event(kill),
     "cut-off": Event(cut_off),
     "majority": Event(lose_majority),

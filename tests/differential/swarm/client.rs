@@ -70,8 +70,8 @@ impl<'a> Client<'a> {
         }
         if nodes.plan.topology == Topology::Group && client.rng.chance(2) {
             // It is refused while `group-client-notices` is off.
-            let request = words("CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none");
-            client.exchange(vec![request], 1, &mut Vec::new())?;
+            let request = words("CLIENT MAINT_NOTIFICATIONS ON");
+            client.exchange(vec![request, words("CLIENT SETINFO LIB-NAME redis-py")], 2, &mut Vec::new())?;
         }
         Ok(client)
     }

@@ -2,6 +2,7 @@
 
 use super::{SLOT_B, after, fail_over, members, primary, start};
 use crate::common::wait_until;
+use basalt::shard::limits::MAX_REPORTED_RANGES;
 use redis::cluster::ClusterClient;
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -83,6 +84,10 @@ fn a_transfer_is_reported_to_the_clients_that_ask_and_a_failover_is_not() {
     let [transfer] = &notice[2].items()[..] else { panic!("{notice:?}") };
     let words = Vec::from_iter(transfer.items().iter().map(|word| word.text()));
     assert_eq!(words, [&source.address, &target.address, "3300-3310"]);
+    let scattered = (0..=MAX_REPORTED_RANGES).map(|at| format!(" {0} {0}", 2 * at)).collect::<String>();
+    cluster.ask_until_ok(0, &format!("CLUSTER GROUPS MOVE {}{scattered}", cluster[1].name));
+    cluster.settle();
+    assert_eq!(cluster.info(0).text("cluster_transfer_last_error"), "");
     fail_over(&cluster[0]);
     for conn in [&mut asking, &mut other] {
         assert_eq!(conn.ok("PING").text(), "PONG");
