@@ -34,7 +34,7 @@ LIMITS = {
         "failover|sentinel-failover|rolling-restart",
         source="They get no notice, and pass on the close of a connection without repeating its command.",
         remedy="Repeat after an error, or set a long group-forwarding-time.",
-        finding=r".*(rror (while reading|on connection)|Socket closed unexpectedly|end of stream|EOF).*|leaked lock",
+        finding=r".*(rror (while reading|on connection)|Socket closed unexpectedly|end of stream|EOF|channel closed).*|leaked lock",
         ends_with_timeouts=False,
     ),
     "lettuce-frozen": Limit(
@@ -127,6 +127,14 @@ LIMITS = {
         source="MasterSlaveEntry.nodeDown closes a subscriber first. LocalCacheListener.onSubscribe keeps the cache.",
         remedy="Set ReconnectionStrategy.CLEAR.",
         finding=".*stale cache",
+    ),
+    "redisson-on-replica": Limit(
+        "redisson/sentinel/cached-map",
+        "replica-cut-off",
+        source="BaseMasterSlaveServersConfig.readMode is SLAVE, so it fills its cache from the replica.",
+        remedy="Set readMode to MASTER.",
+        finding=".*stale cache",
+        ends_with_timeouts=False,
     ),
     "redisson-shard-channel": Limit(
         "redisson/cluster/ssubscribe",
