@@ -135,7 +135,11 @@ fn fill(conn: &mut Conn) -> Vec<String> {
 }
 
 fn there_and_back_under_writers(primaries: [Kind; 2], replicas: &[Kind]) {
-    let mut cluster = start(primaries, replicas, &[("appendonly", "yes")]);
+    move_there_and_back(start(primaries, replicas, &[("appendonly", "yes")]));
+}
+
+fn move_there_and_back(mut cluster: Cluster) {
+    let replicas = cluster.nodes.len() - 2;
     let names =
         (0..).map(|n| format!("key{n}")).filter(|key| matches!(slot_of(key.as_bytes()), 2000..4000 | 5000..6000));
     let keys: Vec<String> = names.take(size("BASALT_MIGRATION_KEYS", 1000)).collect();
@@ -184,7 +188,7 @@ fn there_and_back_under_writers(primaries: [Kind; 2], replicas: &[Kind]) {
             assert_eq!(conn.ok("FUNCTION LIST").items().len(), 1);
         }
         assert_eq!(info_number(&mut node.conn(), "unexpected_error_replies"), 0, "node {n}");
-        assert_eq!(node.info().number("sync_full"), if n < 2 { replicas.len() as i64 / 2 } else { 0 }, "node {n}");
+        assert_eq!(node.info().number("sync_full"), if n < 2 { replicas as i64 / 2 } else { 0 }, "node {n}");
         assert_eq!(cluster_info(node, "cluster_slot_migration_active_tasks"), "0");
     }
     conn.ok("CONFIG SET appendfsync always");
@@ -344,6 +348,14 @@ fn data_that_redis_lacks_stays(target: Kind) {
 #[test]
 fn slots_move_there_and_back_under_writers() {
     there_and_back_under_writers([Basalt(3), Basalt(1)], &[Basalt(1), Basalt(2)]);
+}
+
+/// The newer `redis-cli --cluster reshard` sends the same commands, and waits for the same ID on both nodes.
+#[test]
+fn an_import_between_basalt_nodes_shares_its_id_and_brings_the_functions() {
+    let copier = ("user", "copier on >two +psync +replconf +ping +cluster|syncslots ~*");
+    let directives = [("appendonly", "yes"), copier, ("masteruser", "copier"), ("masterauth", "two")];
+    move_there_and_back(Cluster::start(&[Basalt(3), Basalt(1)], &[Basalt(1), Basalt(2)], &directives));
 }
 
 #[test]
@@ -517,6 +529,16 @@ mod peers {
         await_error(target, "cluster-allow-internal-login");
         source.set("cluster-allow-internal-login", "yes");
         await_task(target, &["completed"]);
+    }
+
+    #[test]
+    #[ignore = "needs Redis 8.8 or Valkey 9.1: run tests/peers.sh"]
+    fn an_import_from_valkey_uses_its_command() {
+        let cluster = start([Kind::Valkey, Basalt(2)], &[], &[]);
+        cluster.nodes[0].conn().ok("SET {b} v");
+        cluster.nodes[1].conn().ok(&format!("CLUSTER MIGRATION IMPORT {SLOTS}"));
+        await_task(&cluster.nodes[1], &["completed"]);
+        assert_eq!(cluster.nodes[1].conn().ok("GET {b}").text(), "v");
     }
 
     #[test]

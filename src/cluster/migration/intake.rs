@@ -1,12 +1,11 @@
 //! The target's input in a slot migration: validates commands and batches them by shard.
 //!
 //! Invariants
-//! - Only writes whose keys are all in one imported slot are accepted, and the functions of a Redis source.
+//! - Only writes whose keys are all in one imported slot are accepted, and functions if this node has asked for the slots.
 //! - Each shard has at most one batch in flight, so the commands of a slot run in order.
 
 use std::sync::Arc;
 
-use super::Protocol;
 use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, clipped, keys};
 use crate::resp::Args;
@@ -27,14 +26,14 @@ struct Lane {
 pub(crate) struct Intake {
     commands: Arc<Commands>,
     slots: SlotSet,
-    protocol: Protocol,
+    takes_functions: bool,
     /// The pending batch of commands for each shard, and whether that shard has a batch in flight.
     lanes: Vec<Lane>,
 }
 
 impl Intake {
-    pub(crate) fn new(commands: Arc<Commands>, slots: SlotSet, protocol: Protocol, shards: usize) -> Intake {
-        Intake { commands, slots, protocol, lanes: (0..shards).map(|_| Lane::default()).collect() }
+    pub(crate) fn new(commands: Arc<Commands>, slots: SlotSet, takes_functions: bool, shards: usize) -> Intake {
+        Intake { commands, slots, takes_functions, lanes: (0..shards).map(|_| Lane::default()).collect() }
     }
 
     /// Validates a command and queues it for its shard. The slot map must not change until all queued commands have
@@ -44,7 +43,7 @@ impl Intake {
             |why: &str| format!("The source sent the command '{}', {why}", clipped(args.get(0)).escape_ascii());
         let (id, command) = self.commands.resolve(args).map_err(|_| refuse("which is not known in this form"))?;
         if matches!((command.handler, command.name), (Handler::Server(Server::Function), "restore"))
-            && self.protocol == Protocol::Redis
+            && self.takes_functions
         {
             let lane = &mut self.lanes[0];
             lane.bytes += lane.next.push(origin, id, args, None);

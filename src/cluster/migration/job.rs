@@ -199,11 +199,13 @@ impl Timeouts {
 pub(crate) struct Job {
     /// The job's name on both nodes.
     pub name: String,
-    /// The ID shown by CLUSTER MIGRATION. It equals `name`, except when the target had to reply to CLUSTER MIGRATION
-    /// IMPORT before the source had chosen a name.
+    /// The ID shown by CLUSTER MIGRATION. It equals `name`, except after CLUSTER MIGRATION IMPORT from Valkey or
+    /// an earlier release, which choose the name themselves.
     pub id: String,
     pub direction: Direction,
     pub protocol: Protocol,
+    /// Whether a Basalt source sends its function libraries, as it does for a target that has named the job.
+    pub has_functions: bool,
     /// The number of earlier attempts.
     pub retries: u32,
     pub slots: SlotSet,
@@ -242,6 +244,7 @@ impl Job {
             name,
             direction,
             protocol: Protocol::Valkey,
+            has_functions: false,
             retries: 0,
             slots,
             source,

@@ -21,8 +21,25 @@ pub(crate) struct Move {
 
 /// Parses `CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
 pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
+    parse_moves(args, 2, topology, exporting)
+}
+
+/// Parses `CLUSTER SYNCSLOTS EXPORT name SLOTSRANGE first last [first last ...] NODE id`, with which a Basalt target asks
+/// for slots. Returns the job's name and its slots.
+pub(crate) fn export(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<(String, Move), Error> {
+    let name = parse_name(args.opt(3).unwrap_or_default())?;
+    let [wanted] = <[Move; 1]>::try_from(parse_moves(args, 4, topology, exporting)?).map_err(|_| Error::Syntax)?;
+    Ok((name, wanted))
+}
+
+fn parse_name(name: &[u8]) -> Result<String, Error> {
+    let is_valid = name.len() == NAME_BYTES && name.iter().all(u8::is_ascii_alphanumeric);
+    is_valid.then(|| name.escape_ascii().to_string()).ok_or(Error::text("ERR Invalid task id"))
+}
+
+fn parse_moves(args: &Args<'_>, mut at: usize, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
     check_migration_allowed(topology)?;
-    let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
+    let (mut moves, mut named) = (Vec::new(), SlotSet::default());
     while at < args.len() {
         if !args.is(at, "slotsrange") {
             return Err(Error::Syntax);
@@ -119,11 +136,10 @@ pub(crate) fn sync(args: &Args<'_>, topology: &Topology, peer: NodeIndex) -> Res
     if args.len() < 6 || !args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|syncslots"));
     }
-    let (name, slots) = (args.get(3), parse_slot_pairs(args, 4..args.len())?);
+    let slots = parse_slot_pairs(args, 4..args.len())?;
+    let name = parse_name(args.get(3))?;
     let target = &topology.nodes[usize::from(peer)];
-    if name.len() != NAME_BYTES || !name.iter().all(u8::is_ascii_alphanumeric) {
-        Err(Error::text("ERR Invalid task id"))
-    } else if owner_for_import(&slots, topology, &SlotSet::default())? != Some(Topology::MYSELF) {
+    if owner_for_import(&slots, topology, &SlotSet::default())? != Some(Topology::MYSELF) {
         Err(Error::text("ERR This node is not the owner of the slots"))
     } else if !target.is_primary {
         Err(Error::with(format!("ERR Destination node {} is not a master", target.id)))
@@ -132,7 +148,7 @@ pub(crate) fn sync(args: &Args<'_>, topology: &Topology, peer: NodeIndex) -> Res
         // that source may have lost keys that its replica still has.
         Err(Error::text("CLUSTERDOWN The cluster is down"))
     } else {
-        Ok((name.escape_ascii().to_string(), Move { slots, peer }))
+        Ok((name, Move { slots, peer }))
     }
 }
 

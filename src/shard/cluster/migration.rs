@@ -206,7 +206,11 @@ impl Shard {
         if name == "groups" && args.len() == 4 && args.is(2, "sizes") && self.env.config.cluster_enabled {
             return self.start_call(client, id, args, slot_sizes);
         }
-        if name != "syncslots" || !self.env.config.cluster_enabled || self.env.config.group.is_some() {
+        if name != "syncslots"
+            || args.is(2, "export")
+            || !self.env.config.cluster_enabled
+            || self.env.config.group.is_some()
+        {
             return self.start_call(client, id, args, move |call| command(call, name));
         }
         let error = match Subcommand::parse(args.get(2)) {

@@ -5,15 +5,14 @@
 
 use super::Migrations;
 use super::link::Link;
-use super::task::{Export, Side};
+use super::task::{Export, Side, write_functions};
 use crate::cluster::migration::redis::{self, MAIN_ACCEPTED, SNAPSHOT_ACCEPTED};
 use crate::cluster::migration::{Direction, Input, Phase, Protocol, requests};
 use crate::commands::{Error, clipped};
 use crate::control::Env;
 use crate::control::cluster::ClusterSide;
-use crate::resp::{Args, Out, Proto, Writer, write_command};
+use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::Event;
-use crate::script::dump_libraries;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::NodeIndex;
 
@@ -145,11 +144,7 @@ impl Migrations {
         });
         let task = task.ok_or_else(|| Error::concat(&[b"ERR No slot migration task in progress: ", clipped(name)]))?;
         caller.reply(SNAPSHOT_ACCEPTED);
-        let libraries = env.shared.scripting.registry.libraries();
-        if libraries.codes().next().is_some() {
-            let words: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", &dump_libraries(&libraries), b"REPLACE"];
-            write_command(&mut caller.link.unsent, words.len(), words.into_iter());
-        }
+        write_functions(env, &mut caller.link.unsent);
         task.snapshot_link = std::mem::take(&mut caller.link);
         task.job.last_received_ms = now_ms;
         task.job.handle(Input::Established, now_ms);

@@ -3,7 +3,7 @@
 
 use super::Migrations;
 use super::link::Link;
-use super::task::{Export, Import, Side, Task};
+use super::task::{Export, Import, Side, Task, write_functions};
 use crate::base::random::random_hex;
 use crate::cluster::migration::requests::{self, Move, write_with_ranges};
 use crate::cluster::migration::{Direction, Input, Job, Protocol, Timeouts, status};
@@ -46,7 +46,7 @@ impl Migrations {
     fn cancel(&mut self, is_selected: impl Fn(&Job) -> bool) -> i64 {
         let (now_ms, mut count) = (self.now_ms(), 0);
         for task in self.tasks.iter_mut().filter(|task| is_selected(&task.job) && task.job.can_be_cancelled()) {
-            if matches!(task.side, Side::Invitation) {
+            if matches!(task.side, Side::Invitation { .. }) {
                 self.withdrawn.retain(|(_, until_ms)| *until_ms > now_ms);
                 self.withdrawn.push((task.job.slots.clone(), now_ms + REJECT_AFTER_CANCEL_MS));
             }
@@ -78,11 +78,12 @@ impl Migrations {
             "migrateslots" => {
                 let moves = requests::migrate_slots(args, &self.topology, &self.slots(Direction::Export))?;
                 for wanted in moves {
-                    if let Some(cluster) = &mut cluster {
-                        cluster.send_event(crate::cluster::Event::Exporting(&wanted.slots));
-                    }
-                    self.begin_export(io, env, wanted);
+                    self.begin_export(io, env, cluster.as_deref_mut(), None, wanted);
                 }
+            }
+            "syncslots" => {
+                let (name, wanted) = requests::export(args, &self.topology, &self.slots(Direction::Export))?;
+                self.begin_export(io, env, cluster, Some(name), wanted);
             }
             "cancelslotmigrations" if self.slots(Direction::Export).is_empty() => {
                 return Err(Error::text("ERR No migrations ongoing"));
@@ -135,10 +136,17 @@ impl Migrations {
         Job::new(direction, name, slots, nodes, Timeouts::of(config), self.now_ms())
     }
 
-    fn connect_job(&mut self, io: &mut ShardIo, config: &Config, direction: Direction, wanted: Move) -> (Job, Link) {
+    fn connect_job(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        direction: Direction,
+        name: String,
+        wanted: Move,
+    ) -> (Job, Link) {
         let Migrations { links, topology, .. } = self;
         let link = Link::open(links, io, &topology.nodes[usize::from(wanted.peer)], config);
-        (self.new_job(config, direction, random_hex(), wanted), link)
+        (self.new_job(config, direction, name, wanted), link)
     }
 
     /// Asks the owner of the slots for them, in its protocol. Returns the job's ID.
@@ -149,18 +157,32 @@ impl Migrations {
             let import = Import::new(env, &job, io.shards());
             (job, Link::default(), Side::Import(import))
         } else {
-            let (job, mut link) = self.connect_job(io, &env.config, Direction::Import, wanted);
-            write_with_ranges(&mut link.unsent, &["CLUSTER", "MIGRATESLOTS"], &job.slots, &["NODE", &job.target]);
+            let (job, mut link) = self.connect_job(io, &env.config, Direction::Import, random_hex(), wanted);
+            let words = ["CLUSTER", "SYNCSLOTS", "EXPORT", &job.name];
+            write_with_ranges(&mut link.unsent, &words, &job.slots, &["NODE", &job.target]);
             self.withdrawn.retain(|(slots, _)| *slots != job.slots);
-            (job, link, Side::Invitation)
+            (job, link, Side::Invitation { is_by_valkeys_command: false })
         };
         let id = job.id.clone();
         self.add(job, link, side);
         id
     }
 
-    fn begin_export(&mut self, io: &mut ShardIo, env: &Env, wanted: Move) {
-        let (job, mut link) = self.connect_job(io, &env.config, Direction::Export, wanted);
+    /// `requested` is the name that the target has chosen, if it has asked for the slots. It then takes functions too.
+    fn begin_export(
+        &mut self,
+        io: &mut ShardIo,
+        env: &Env,
+        cluster: Option<&mut ClusterSide>,
+        requested: Option<String>,
+        wanted: Move,
+    ) {
+        if let Some(cluster) = cluster {
+            cluster.send_event(crate::cluster::Event::Exporting(&wanted.slots));
+        }
+        let sends_functions = requested.is_some();
+        let name = requested.unwrap_or_else(random_hex);
+        let (job, mut link) = self.connect_job(io, &env.config, Direction::Export, name, wanted);
         write_command(
             &mut link.unsent,
             4,
@@ -168,7 +190,10 @@ impl Migrations {
         );
         let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];
         write_with_ranges(&mut link.unsent, &words, &job.slots, &[]);
-        let export = Export::new(env, &job);
+        let mut export = Export::new(env, &job);
+        if sends_functions {
+            write_functions(env, &mut export.functions);
+        }
         self.add(job, link, Side::Export(export));
     }
 
@@ -204,12 +229,13 @@ impl Migrations {
         if withdrawn.extract_if(.., |(slots, _)| *slots == wanted.slots).any(|(_, until_ms)| until_ms > now_ms) {
             return Err(Error::text("ERR The import was cancelled on the target"));
         }
-        let has_invited = |task: &Task| matches!(task.side, Side::Invitation) && task.job.slots == wanted.slots;
+        let has_invited = |task: &Task| matches!(task.side, Side::Invitation { .. }) && task.job.slots == wanted.slots;
         let Some(at) = tasks.iter().position(has_invited) else {
             return Ok(self.new_job(config, Direction::Import, name, wanted));
         };
         let Task { mut job, mut link, .. } = tasks.remove(at);
         link.close(links, io);
+        job.has_functions = job.name == name;
         job.name = name;
         Ok(job)
     }

@@ -7,6 +7,7 @@ use super::framing::Outgoing;
 use super::task::{Side, Task};
 use crate::acl::member::accepts_reply;
 use crate::base::transit::Transit;
+use crate::cluster::migration::requests::write_with_ranges;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::frames::ACCEPTED;
@@ -165,7 +166,7 @@ impl Task {
                 match &mut self.side {
                     Side::Import(import) => import.receive(data),
                     Side::Copied => {}
-                    Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
+                    Side::Export(_) | Side::Invitation { .. } => self.read_replies(data, now_ms),
                 }
             }
             Event::Ended { .. } | Event::SendFailed { .. } if is_main => self.link.is_lost = true,
@@ -196,6 +197,20 @@ impl Task {
     fn interpret_reply(&mut self, reply: &Reply) -> Option<Input<'static>> {
         let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
         self.link.owed_replies = owed.saturating_sub(1);
+        if let (1, Reply::Error(error), Side::Invitation { is_by_valkeys_command }) = (owed, reply, &mut self.side)
+            && (error.starts_with("ERR syntax") || error.starts_with("NOPERM"))
+            && !std::mem::replace(is_by_valkeys_command, true)
+        {
+            // Valkey and earlier releases lack the request, and a user may have only the other command.
+            write_with_ranges(
+                &mut self.link.unsent,
+                &["CLUSTER", "MIGRATESLOTS"],
+                &self.job.slots,
+                &["NODE", &self.job.target],
+            );
+            self.link.owed_replies = 1;
+            return None;
+        }
         Some(match (owed, reply) {
             (_, Reply::Error(error)) if accepts_reply(&format!("-{error}"), owed) => return None,
             (2.., Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),

@@ -16,6 +16,8 @@ use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::stream::{Stream, Unit};
 use crate::control::{ControlExecutor, Env};
 use crate::observe::replication::Counters;
+use crate::resp::write_command;
+use crate::script::dump_libraries;
 use crate::shard::ShardIo;
 use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
@@ -42,15 +44,19 @@ pub(super) struct Task {
 pub(super) enum Side {
     Export(Box<Export>),
     Import(Box<Import>),
-    /// An import whose source node has not connected yet. The task's link carries the CLUSTER MIGRATESLOTS request to
-    /// that node.
-    Invitation,
+    /// An import whose source node has not connected yet. The task's link carries the request to that node.
+    Invitation {
+        /// Whether the source has refused SYNCSLOTS EXPORT, and has been sent MIGRATESLOTS.
+        is_by_valkeys_command: bool,
+    },
     /// Between groups: the last write has been sent or run.
     Copied,
 }
 
 pub(super) struct Export {
     pub feed: Feed,
+    /// The command to send before the first key.
+    pub functions: Vec<u8>,
     /// The time since which this export has needed client writes to be paused.
     repairs_since_ms: Option<u64>,
     /// Only used with Redis's protocol.
@@ -60,7 +66,16 @@ pub(super) struct Export {
 impl Export {
     pub(super) fn new(env: &Env, job: &Job) -> Box<Export> {
         let feed = Feed::new(job.slots.clone(), job.protocol, env.commands.clone(), env.shared.sequencer.next());
-        Box::new(Export { feed, repairs_since_ms: None, progress: Progress::default() })
+        Box::new(Export { feed, functions: Vec::new(), repairs_since_ms: None, progress: Progress::default() })
+    }
+}
+
+/// Appends the command that gives a target this node's libraries, if there are any.
+pub(super) fn write_functions(env: &Env, out: &mut Vec<u8>) {
+    let libraries = env.shared.scripting.registry.libraries();
+    if libraries.codes().next().is_some() {
+        let words: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", &dump_libraries(&libraries), b"REPLACE"];
+        write_command(out, words.len(), words.into_iter());
     }
 }
 
@@ -171,6 +186,7 @@ impl Migrations {
         if job.phase() == Phase::Establishing || !matches!(self.journal, Switch::On(_)) {
             return Ok(());
         }
+        link.unsent.append(&mut export.functions);
         let backlog = link.unsent.len();
         if let Some(wanted) = export.feed.produce(&mut link.unsent)? {
             send_migration_order(
@@ -258,7 +274,8 @@ impl Import {
     pub(super) fn new(env: &Env, job: &Job, shards: usize) -> Box<Import> {
         let mut stream = Stream::new(0, 0);
         stream.set_databases(u16::try_from(env.config.databases).unwrap_or(u16::MAX));
-        let intake = Intake::new(env.commands.clone(), job.slots.clone(), job.protocol, shards);
+        let takes_functions = job.has_functions || job.protocol == Protocol::Redis;
+        let intake = Intake::new(env.commands.clone(), job.slots.clone(), takes_functions, shards);
         Box::new(Import { frames: None, stream, intake, word: None, channels: Channels::default() })
     }
 
