@@ -58,6 +58,8 @@ fn parse_set_options(args: &Args<'_>) -> Result<(Condition, Option<Precision>), 
     Ok((condition, precision))
 }
 
+const MISSING_PARENT: Error = Error::text("ERR the path has no parent here (see 'json-auto-create-deep-paths')");
+
 /// `JSON.SET key path value [NX | XX] [FPHA <BF16 | FP16 | FP32 | FP64>]`
 pub(crate) fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, path, limits) = (args.get(1), args.get(2), Limits::of(&ctx.keys, args));
@@ -134,16 +136,21 @@ pub(super) fn set_in(
     condition: Condition,
 ) -> Result<Change, Error> {
     let mut budget = draft.budget();
-    let member = if condition == Condition::IfMissing {
+    let (exists, member) = if condition == Condition::IfMissing {
         let exists = path.first(draft.root(), &mut budget)?.is_some();
-        new_member(draft.root(), path, exists, &mut budget)?
+        (exists, new_member(draft.root(), path, exists, &mut budget)?)
     } else {
         let replaced = draft.overwrite_each(path, &mut draft.budget(), |_| true, replace_with(value, draft.limits))?;
         let creates = replaced == 0 && condition == Condition::Always;
-        if creates { new_member(draft.root(), path, false, &mut budget)? } else { None }
+        (replaced > 0, if creates { new_member(draft.root(), path, false, &mut budget)? } else { None })
     };
-    if let Some((object, name)) = member {
-        add_member(&mut draft, &object, name, value)?;
+    match member {
+        Some((object, name)) => add_member(&mut draft, &object, name, value)?,
+        // A primary propagates only a write that has succeeded, so it has created the parent.
+        None if draft.limits.is_from_primary && !exists && condition != Condition::IfPresent => {
+            return Err(MISSING_PARENT);
+        }
+        None => {}
     }
     Ok(draft.finish())
 }

@@ -157,16 +157,14 @@ impl Link {
         if accepted {
             return;
         }
-        // SYNC would give a member no position in the group's history.
-        if self.group_member.is_some() || text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
+        // A replica cannot acknowledge after SYNC, so that is only for a primary that lacks PSYNC. It would also give a
+        // member no position in the group's history.
+        let lacks_psync = ["-ERR", "-NOPERM"].iter().any(|start| text.starts_with(start));
+        if self.group_member.is_some() || !lacks_psync {
             info!("Master is currently unable to PSYNC but should be in the future: {text}");
             return self.fail_attempt(now_ms, actions);
         }
-        if text.starts_with("-ERR") {
-            info!("Master does not support PSYNC or is in error state (reply: {text})");
-        } else {
-            warn!("Unexpected reply to PSYNC from master: {text}");
-        }
+        info!("Master does not support PSYNC or is in error state (reply: {text})");
         info!("Retrying with SYNC...");
         actions.push(Action::Send(b"SYNC\r\n".to_vec()));
         self.await_snapshot(None, now_ms, actions);

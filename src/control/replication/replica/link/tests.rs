@@ -241,7 +241,12 @@ fn syncs_of_the_file_are_acknowledged_until_they_reach_the_requested_offset() {
 
 #[test]
 fn a_primary_that_is_not_ready_is_asked_again() {
-    for answer in ["-NOMASTERLINK Can't SYNC while not connected with my master\r\n", "-LOADING later\r\n"] {
+    for answer in [
+        "-NOMASTERLINK Can't SYNC while not connected with my master\r\n",
+        "-LOADING later\r\n",
+        "-BUSY a script\r\n",
+        "-MASTERDOWN\r\n",
+    ] {
         let mut peer = Peer::new(settings(), None);
         peer.run_handshake();
         peer.receive(answer);
