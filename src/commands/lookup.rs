@@ -11,8 +11,9 @@
 
 use super::error::{MAX_QUOTED_BYTES_IN_ERROR, c_string, clipped};
 use super::redaction::RedactedArgs;
-use super::{Acl, Command, Error, Flags, Group, left_out, table};
+use super::{Acl, Command, Error, Flags, Group, table};
 use crate::resp::Args;
+use crate::types::left_out;
 
 /// The dense index of a command or subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,7 +65,8 @@ const SENTINEL_COMMANDS: [&str; 17] = [
 ];
 
 /// Subcommands of [`SENTINEL_COMMANDS`] that are unavailable in Sentinel mode.
-const SENTINEL_EXCLUDED_SUBCOMMANDS: [&str; 2] = ["client|import-source", "client|no-touch"];
+const SENTINEL_EXCLUDED_SUBCOMMANDS: [&str; 3] =
+    ["client|import-source", "client|maint_notifications", "client|no-touch"];
 
 struct Entry {
     command: &'static Command,
@@ -305,7 +307,8 @@ fn unknown_command(args: &RedactedArgs<'_>) -> Error {
     }
     let name = clipped(args.get(0));
     // Redis's text already ends with a space.
-    let note = left_out::note(name).trim_start().as_bytes();
+    let note = left_out::command_note(name);
+    let note = note.trim_start().as_bytes();
     Error::concat(&[b"ERR unknown command '", name, b"', with args beginning with: ", &shown, note])
 }
 

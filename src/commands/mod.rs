@@ -23,7 +23,6 @@ pub(crate) mod identity;
 pub(crate) mod introspect;
 pub(crate) mod json;
 pub(crate) mod keys;
-pub(crate) mod left_out;
 pub(crate) mod list;
 pub mod lookup;
 pub(crate) mod modules;

@@ -2,8 +2,8 @@
 //!
 //! - `kept`: tunes something that Basalt does differently or not at all. Any valid value is accepted, reported and
 //!   rewritten. A value other than the default is logged with the row's reason (`no_effect.rs`).
-//! - `off`: controls a feature that Basalt lacks, and whose silent absence would lose data, protection or a way to
-//!   reach the node. Only a value that disables the feature is accepted.
+//! - `off`: controls a feature that Basalt lacks, and whose absence would weaken security or lose data. Only a value
+//!   that disables the feature is accepted.
 //! - `obsolete`: like `kept`, but only for files, because Redis's CONFIG GET does not have the directive.
 //! - `line`: has no stored value.
 
@@ -16,6 +16,7 @@ const YES_NO: Kind = Kind::YesNo;
 const TEXT: Kind = Kind::Text;
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
 const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
+const SIZE: Kind = Kind::ByteCount { min: 0, max: i64::MAX };
 
 type Names = &'static [&'static str];
 
@@ -71,7 +72,7 @@ pub(super) static ABSENT: &[Directive] = &[
     line(&["include"], "include PATH", Files, "Reads another file, or all files that match a glob pattern, at this point."),
     line(&["rename-command"], "rename-command OLD NEW", Security, "Renames a command. An empty new name (\"\") disables it."),
     line(&["user"], "user NAME RULE...", Acl, "Declares a user, with the rules of ACL SETUSER. Cannot be combined with `aclfile`."),
-    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Accepted for rejson.so, libjson.so and redisbloom.so, because JSON and Bloom filters are built in. No file is loaded. Any other module is rejected."),
+    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Accepted for rejson.so, libjson.so and redisbloom.so, because JSON and Bloom filters are built in. No file is loaded. The other modules that come with Redis or Valkey, and their directives, only log a warning. Any further module is rejected."),
     line(&["sentinel"], "sentinel ...", Sentinel, "Configures what a Sentinel monitors. Valid only with `basalt --sentinel`."),
 
     obsolete(&["list-max-ziplist-entries"], "512", Encodings, "No effect: Redis 3.2 dropped it."),
@@ -92,8 +93,8 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["io-threads"], Kind::Number { min: 1, max: 256 }, "1", Runtime, Threads, "No effect: use `shards` instead."),
     kept(&["io-threads-always-active"], YES_NO, "no", Runtime, Threads, "No effect: use `shards-active` instead."),
     kept(&["min-io-threads-avoid-copy-reply"], INT, "7", Runtime, Threads, "No effect: every shard does its own I/O."),
-    kept(&["min-string-size-avoid-copy-reply"], INT, "16384", Runtime, Threads, "No effect: the size from which replies are not copied is fixed."),
-    kept(&["min-string-size-avoid-copy-reply-threaded"], INT, "65536", Runtime, Threads, "No effect: every shard does its own I/O."),
+    kept(&["min-string-size-avoid-copy-reply"], SIZE, "16384", Runtime, Threads, "No effect: the size from which replies are not copied is fixed."),
+    kept(&["min-string-size-avoid-copy-reply-threaded"], SIZE, "65536", Runtime, Threads, "No effect: every shard does its own I/O."),
     kept(&["prefetch-batch-max-size"], Kind::Number { min: 0, max: 128 }, "16", Runtime, Threads, "No effect: prefetching needs no tuning."),
     kept(&["lookahead"], Kind::Number { min: 1, max: i32::MAX as i64 }, "16", Runtime, Threads, "No effect: prefetching needs no tuning."),
     kept(&["priority-preemptive-poll-interval-us"], INT, "2000", Runtime, Threads, "No effect: replication and the cluster bus have their own thread."),
@@ -104,13 +105,13 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["bgsave-cpulist", "bgsave_cpulist"], TEXT, "", Start, Threads, "No effect: no child process saves snapshots."),
 
     off(&["socket-mark-id"], Kind::Number { min: 0, max: u32::MAX as i64 }, &["0"], Start, Network, "marks on sockets"),
-    off(&["rdma-port"], Kind::Number { min: 0, max: u16::MAX as i64 }, &["0"], Runtime, Network, "RDMA"),
+    kept(&["rdma-port"], Kind::Number { min: 0, max: u16::MAX as i64 }, "0", Runtime, Network, "No effect: there is no RDMA."),
     kept(&["rdma-bind"], Kind::Addresses, "", Runtime, Network, "No effect: there is no RDMA."),
-    kept(&["rdma-rx-size"], Kind::Number { min: 64 << 10, max: 16 << 20 }, "1048576", Start, Network, "No effect: there is no RDMA."),
+    kept(&["rdma-rx-size"], Kind::ByteCount { min: 64 << 10, max: 16 << 20 }, "1048576", Start, Network, "No effect: there is no RDMA."),
     kept(&["rdma-completion-vector"], Kind::Number { min: -1, max: 1024 }, "-1", Start, Network, "No effect: there is no RDMA."),
     kept(&["mptcp"], YES_NO, "no", Start, Network, "No effect: clients that offer Multipath TCP fall back to TCP."),
     kept(&["max-new-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "10", Runtime, Network, "No effect: how many connections are accepted at once is not configurable."),
-    off(&["maxclients-reserved"], INT, &["0"], Runtime, Clients, "reserved connections"),
+    kept(&["maxclients-reserved"], INT, "0", Runtime, Clients, "No effect: no connections are reserved for administrators."),
     kept(&["priority-subnets"], Kind::Addresses, "", Runtime, Clients, "No effect: no client has priority by its address."),
     kept(&["extended-redis-compatibility"], YES_NO, "no", Runtime, Clients, "No effect: replies always use the names that Redis uses."),
 
@@ -146,7 +147,7 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["aof-use-rdb-preamble"], YES_NO, "yes", Runtime, Persistence, "No effect: the append-only file always begins with RDB data."),
     kept(&["aof-rewrite-incremental-fsync"], YES_NO, "yes", Runtime, Persistence, "No effect: `rdb-save-incremental-fsync` applies instead."),
     kept(&["aof-disable-auto-gc"], YES_NO, "no", Runtime, Persistence, "No effect: replaced parts of the append-only file are always removed."),
-    kept(&["aof-load-corrupt-tail-max-size"], LONG, "0", Runtime, Persistence, "No effect: a damaged file stops the start until `basalt check-aof --fix` has cut it."),
+    kept(&["aof-load-corrupt-tail-max-size"], SIZE, "0", Runtime, Persistence, "No effect: a damaged file stops the start until `basalt check-aof --fix` has cut it."),
     kept(&["backupdirname"], TEXT, "backupdir", Start, Persistence, "No effect: there is no BACKUP command."),
     kept(&["backup-sealed-ttl"], LONG, "0", Runtime, Persistence, "No effect: there is no BACKUP command."),
     off(&["preload-file"], TEXT, &[""], Start, Persistence, "a start from a backup set"),
@@ -157,6 +158,7 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a full sync needs no second connection."),
     kept(&["repl-rdb-channel"], YES_NO, "yes", Runtime, Replication, "No effect: a full sync needs no second connection."),
     kept(&["repl-throttling-enabled"], YES_NO, "no", Runtime, Replication, "No effect: clients are not slowed for a replica that lags."),
+    obsolete(&["repl-compression-max-latency"], "100", Replication, "No effect: a frame is sent in the tick that fills it."),
     kept(&["repl-mptcp"], YES_NO, "no", Start, Replication, "No effect: replication uses TCP."),
     kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: use `repl-diskless-sync-delay` instead."),
 
@@ -167,7 +169,7 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["cluster-message-gossip-perc"], Kind::Number { min: 1, max: 100 }, "10", Runtime, Cluster, "No effect: the amount of gossip in a message is fixed."),
 
     kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: modules cannot be loaded."),
-    off(&["json-auto-create-deep-paths"], YES_NO, &["no"], Start, Modules, "a JSON.SET that creates missing parents"),
+    kept(&["json-auto-create-deep-paths"], YES_NO, "no", Start, Modules, "No effect: JSON.SET creates no missing parents, and returns nil instead."),
     kept(&["cf-bucket-size"], Kind::Number { min: 1, max: 255 }, "2", Runtime, Modules, "No effect: cuckoo filters are not supported."),
     kept(&["cf-initial-size"], Kind::Number { min: 2, max: 1 << 30 }, "1024", Runtime, Modules, "No effect: cuckoo filters are not supported."),
     kept(&["cf-max-iterations"], Kind::Number { min: 1, max: 65_535 }, "20", Runtime, Modules, "No effect: cuckoo filters are not supported."),
@@ -175,9 +177,9 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["cf-max-expansions"], Kind::Number { min: 1, max: 65_536 }, "32", Runtime, Modules, "No effect: cuckoo filters are not supported."),
 
     kept(&["tls-dh-params-file"], TEXT, "", Runtime, Tls, "No effect: keys are exchanged over elliptic curves only."),
-    off(&["tls-expected-peer-name"], TEXT, &[""], Runtime, Tls, "a check of the name in another node's certificate"),
     off(&["tls-groups"], TEXT, &[""], Runtime, Tls, "a choice of key exchange groups"),
-    off(&["tls-alt-cert-file"], TEXT, &[""], Runtime, Tls, "a second certificate"),
-    off(&["tls-alt-key-file"], TEXT, &[""], Runtime, Tls, "a second certificate"),
+    kept(&["tls-alt-cert-file"], TEXT, "", Runtime, Tls, "No effect: all clients get the certificate of `tls-cert-file`."),
+    kept(&["tls-alt-key-file"], TEXT, "", Runtime, Tls, "No effect: all clients get the certificate of `tls-cert-file`."),
+    obsolete(&["tls-alt-key-file-pass"], "", Tls, "No effect: all clients get the certificate of `tls-cert-file`."),
     kept(&["max-new-tls-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "1", Runtime, Tls, "No effect: handshakes are limited by a time budget per tick."),
 ];

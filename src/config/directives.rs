@@ -390,18 +390,18 @@ directives! {
         ("slowlog-entry-max-argc", [], Kind::Number { min: 2, max: i32::MAX as i64 }, "32", Runtime, Observability),
     /// Length in bytes at which an argument is cut in an entry of the slow log or of COMMANDLOG.
     slowlog_entry_max_string_len: u64 =
-        ("slowlog-entry-max-string-len", [], Kind::Number { min: 1, max: i64::MAX }, "128", Runtime, Observability),
+        ("slowlog-entry-max-string-len", [], Kind::ByteCount { min: 1, max: i64::MAX }, "128", Runtime, Observability),
     /// Request size in bytes at or above which a command enters COMMANDLOG. 0 logs every command; -1 disables the log.
     /// Valkey's default is 1048576.
     commandlog_request_larger_than: i64 =
-        ("commandlog-request-larger-than", [], THRESHOLD, "-1", Runtime, Observability),
+        ("commandlog-request-larger-than", [], Kind::ByteCount { min: -1, max: i64::MAX }, "-1", Runtime, Observability),
     /// Maximum number of entries in the large-request log.
     commandlog_large_request_max_len: u64 =
         ("commandlog-large-request-max-len", [], LONG, "128", Runtime, Observability),
     /// Reply size in bytes at or above which a command enters COMMANDLOG. 0 logs every command; -1 disables the log.
     /// Valkey's default is 1048576.
     commandlog_reply_larger_than: i64 =
-        ("commandlog-reply-larger-than", [], THRESHOLD, "-1", Runtime, Observability),
+        ("commandlog-reply-larger-than", [], Kind::ByteCount { min: -1, max: i64::MAX }, "-1", Runtime, Observability),
     /// Maximum number of entries in the large-reply log.
     commandlog_large_reply_max_len: u64 =
         ("commandlog-large-reply-max-len", [], LONG, "128", Runtime, Observability),
@@ -667,6 +667,9 @@ directives! {
     tls_ciphers: String = ("tls-ciphers", [], Kind::Text, "", Runtime, Tls),
     /// Cipher suites for TLS 1.3, separated by colons. Empty means all supported suites: AES-GCM and ChaCha20-Poly1305.
     tls_ciphersuites: String = ("tls-ciphersuites", [], Kind::Text, "", Runtime, Tls),
+    /// Names separated by spaces. The certificate of a node that this one dials, or that connects to its cluster bus,
+    /// must have one of them. A name that begins with a dot stands for all its subdomains.
+    tls_expected_peer_name: String = ("tls-expected-peer-name", [], Kind::Name(Name::Peers), "", Runtime, Tls),
     /// Whether the server's cipher order takes precedence over the client's.
     tls_prefer_server_ciphers: bool = ("tls-prefer-server-ciphers", [], Kind::YesNo, "no", Runtime, Tls),
     /// Whether clients may resume TLS sessions.

@@ -59,6 +59,7 @@ pub use fields::{
 pub use get_set::{Changed, get, set};
 pub use group::GroupLine;
 pub use memory::BytesOrPercent;
+pub(crate) use modules::BUILT_IN_MODULES;
 pub use names::Name;
 pub use parse::{Reader, Review, SentinelLine, UserLine};
 pub use replace::replace;

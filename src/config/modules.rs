@@ -1,12 +1,17 @@
-//! `loadmodule`: accepted for the modules that are built in, and refused for any other. No file is opened.
+//! `loadmodule`: accepted for the modules that are built in or known to be left out. Any other may guard the node, and is
+//! refused. No file is opened.
 
 use super::directives::Config;
 use super::table;
 use super::values::Reason;
+use crate::types::left_out::{Family, note};
 
+/// The names in MODULE LIST of the modules whose commands Basalt has.
+pub(crate) const BUILT_IN_MODULES: [&str; 4] = ["ReJSON", "json", "bf", "lua"];
 /// The names under which Redis, Redis Stack, Valkey and a build from source ship a JSON module.
 const JSON_FILES: [&str; 3] = ["rejson.so", "librejson.so", "libjson.so"];
 const BLOOM_FILE: &str = "redisbloom.so";
+const LUA_FILE: &str = "libvalkeylua.so";
 
 /// The arguments of RedisBloom from before it had directives, each with its directive.
 const OLD_BLOOM_ARGUMENTS: [(&str, &str); 3] =
@@ -26,12 +31,26 @@ pub(super) fn load(config: &mut Config, path: &str, arguments: &[String]) -> Res
              are not supported."
         ));
     }
+    if file == LUA_FILE {
+        return Ok(format!("'{file}' is not loaded, because Lua is built in."));
+    }
+    if let Some(family) = Family::of_module_file(file).filter(|family| !family.is_protection || arguments.is_empty()) {
+        return Ok(format!("'{file}' is not loaded{}.", note(Some(family))));
+    }
     Err(format!(
         "the module '{}' cannot be loaded: Basalt loads no modules, and has only RedisJSON and RedisBloom's Bloom \
          filters built in. If no client uses its commands, leave 'loadmodule' out",
         file.escape_debug()
     )
     .into())
+}
+
+/// Handles a directive of a module that is left out. Returns the text to log.
+pub(super) fn ignore_directive(name: &str, arguments: &[String]) -> Result<String, Reason> {
+    match Family::switched_on_by(name, &arguments.concat()).filter(|family| family.is_protection) {
+        Some(family) => Err(format!("a protection is never ignored{}", note(Some(family))).into()),
+        None => Ok(format!("'{}' has no effect{}.", name.escape_debug(), note(Family::of_directive(name)))),
+    }
 }
 
 /// Applies a name and its value. As in Redis, a line with the directive itself takes precedence.

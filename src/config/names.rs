@@ -17,6 +17,8 @@ pub enum Name {
     Ipv6,
     Label,
     Locale,
+    /// Names in certificates, separated by spaces.
+    Peers,
     Version,
 }
 
@@ -38,6 +40,13 @@ impl Name {
             Name::Ipv6 if text.parse::<Ipv6Addr>().is_err() => Err("Invalid IPv6 address"),
             Name::Label if text.len() > MAX_NAME_BYTES => Err("Announced names must be less than 256 characters"),
             Name::Label if !has_only(b"-._:/") => Err("Announced name contained invalid character"),
+            Name::Peers if text.contains(|it: char| it.is_whitespace() && it != ' ') => Err(
+                "tls-expected-peer-name must not contain whitespace other than spaces separating names; use an empty \
+                 string to disable it",
+            ),
+            Name::Peers if text.trim().is_empty() => {
+                Err("tls-expected-peer-name contains no usable name; use an empty string to disable it")
+            }
             Name::Locale if !is_locale(text) || !has_only(b"-._@") => Err("Invalid locale name"),
             _ => Ok(()),
         }
@@ -50,6 +59,7 @@ impl Name {
             Name::Ipv4 => "an IPv4 address",
             Name::Ipv6 => "an IPv6 address",
             Name::Label => "letters, digits and -._:/",
+            Name::Peers => "host names in one pair of quotes",
             Name::Locale => "the name of a locale",
             Name::Version => "x.y.z, with numbers from 0 to 255",
         }

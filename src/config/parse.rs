@@ -18,6 +18,7 @@ use super::text;
 use super::values::{Kind, Reason};
 use super::{modules, paths};
 use crate::types::byte_text;
+use crate::types::left_out::{Family, command_note};
 use crate::types::quote::split_quoted;
 
 /// The maximum nesting depth of `include`. It prevents a stack overflow if a file includes itself.
@@ -299,6 +300,18 @@ impl Reader {
                 self.config.warnings.push(format!("{origin}:{number}: {note}"));
                 Ok(())
             }
+            Some((name, [old, _]))
+                if name.eq_ignore_ascii_case("rename-command") && Family::of_command(old.as_bytes()).is_some() =>
+            {
+                let note = command_note(old.as_bytes());
+                self.config.warnings.push(format!("{origin}:{number}: 'rename-command' has no effect{note}."));
+                Ok(())
+            }
+            Some((name, arguments)) if Family::of_directive(name).is_some() => {
+                let note = modules::ignore_directive(name, arguments).map_err(|reason| at_line(reason, None))?;
+                self.config.warnings.push(format!("{origin}:{number}: {note}"));
+                Ok(())
+            }
             Some((name, arguments)) => {
                 self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
                 apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint_for_directive(name)))?;
@@ -377,6 +390,7 @@ fn without_secrets(line: &[u8]) -> String {
     // Also redact lines that contain NUL. They are probably UTF-16, in which the directive name cannot be recognised.
     let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user")
         || bare.to_ascii_lowercase().contains("pass")
+        || Family::of_directive(bare).is_some()
         || line.split(['"', '=']).any(is_secret_option)
         || line.contains('\0')
         || (bare.eq_ignore_ascii_case("sentinel") && line.to_ascii_lowercase().contains("-pass"));

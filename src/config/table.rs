@@ -230,6 +230,8 @@ impl Directive {
         // Valkey 9.2 also takes the name of an algorithm. Basalt compresses with the one that its readers know.
         let is_algorithm = |word: &str| ["lzf", "lz4", "zstd"].iter().any(|name| word.eq_ignore_ascii_case(name));
         let setting = match words {
+            // Redis 8.10 takes a level.
+            [word] if self.name == "repl-compression" && word.parse::<u8>().is_ok() => Setting::Flag(word != "0"),
             [word] if matches!(self.name, "rdbcompression" | "repl-compression") && is_algorithm(word) => {
                 Setting::Flag(true)
             }
@@ -257,6 +259,13 @@ impl Directive {
         config.hz = config.hz.clamp(directives::MIN_HZ, directives::MAX_HZ);
         config.repl_backlog_size = config.repl_backlog_size.max(directives::MIN_BACKLOG_BYTES);
         Ok(())
+    }
+
+    /// Stores a value in the form that CONFIG GET prints.
+    pub(crate) fn assign_shown(&self, config: &mut Config, shown: &str) -> Result<(), Reason> {
+        let words = shown.split_whitespace().filter(|_| self.kind.takes_several_words()).map(str::to_owned);
+        let words = Some(Vec::from_iter(words)).filter(|words| !words.is_empty());
+        self.assign(config, &words.unwrap_or_else(|| vec![shown.to_owned()]))
     }
 
     fn check_feature_stays_disabled(&self, setting: &Setting) -> Result<(), Reason> {

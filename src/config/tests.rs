@@ -87,7 +87,7 @@ fn names_are_unique() {
 fn every_numeric_bound_fits_its_field_type() {
     for directive in table::all() {
         let bounds = match directive.kind {
-            Kind::Number { min, max } => [min.to_string(), max.to_string()],
+            Kind::Number { min, max } | Kind::ByteCount { min, max } => [min.to_string(), max.to_string()],
             Kind::Bytes { min, max } => [min.to_string(), max.to_string()],
             Kind::BytesOrPercent { .. } => ["0".to_owned(), u64::MAX.to_string()],
             Kind::Octal { max } => ["0".to_owned(), format!("{max:o}")],
@@ -288,7 +288,8 @@ fn errors_say_what_is_allowed() {
 #[test]
 fn unsupported_features_are_rejected_with_an_alternative() {
     let cases = [
-        ("rdma-port 6379", "needs RDMA", "write 'rdma-port 0'"),
+        ("socket-mark-id 7", "needs marks on sockets", "write 'socket-mark-id 0'"),
+        ("ldap.servers ldap://directory", "never ignored", "logins through LDAP"),
         ("loadmodule /a.so", "the module 'a.so'", "leave 'loadmodule' out"),
         ("sentinel monitor m 127.0.0.1 1 2", "sentinel mode", "leave it out"),
     ];

@@ -25,6 +25,11 @@ impl Config {
         Context::load(&self.tls_settings()).map(Some)
     }
 
+    /// Fails unless the chosen protocols and ciphers are supported, or TLS is off. It reads no file.
+    pub(crate) fn check_tls_algorithms(&self) -> Result<(), String> {
+        if self.tls_port == 0 { Ok(()) } else { self.tls_settings().check_algorithms() }
+    }
+
     fn tls_settings(&self) -> Settings<'_> {
         let has_client = !self.tls_client_cert_file.is_empty() && !self.tls_client_key_file.is_empty();
         Settings {
@@ -48,6 +53,7 @@ impl Config {
             protocols: &self.tls_protocols,
             ciphers: &self.tls_ciphers,
             ciphersuites: &self.tls_ciphersuites,
+            peer_names: &self.tls_expected_peer_name,
             prefer_server_ciphers: self.tls_prefer_server_ciphers,
             sessions: self.tls_session_caching.then_some(Sessions {
                 cache_size: self.tls_session_cache_size as usize,

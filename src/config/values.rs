@@ -41,6 +41,11 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
+    /// A `Number` of bytes. It may have a unit, but is written without one, because some servers take none.
+    ByteCount {
+        min: i64,
+        max: i64,
+    },
     /// A size as in `Bytes`, or -1 for no limit.
     BytesOrUnlimited,
     /// A size as in `Bytes`, or a whole percentage such as `75%`.
@@ -133,7 +138,15 @@ impl Kind {
     fn read_single_word_value(&self, word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
         match *self {
             Kind::YesNo => read_flag(word),
-            Kind::Number { min, max } => read_number(word, min, max),
+            Kind::ByteCount { min, max }
+                if word.starts_with(|it: char| it.is_ascii_digit()) && word.ends_with(char::is_alphabetic) =>
+            {
+                match parse_memory(word.as_bytes()) {
+                    Some(bytes) => check_range(bytes.into(), min.into(), max.into()),
+                    None => read_number(word, min, max),
+                }
+            }
+            Kind::Number { min, max } | Kind::ByteCount { min, max } => read_number(word, min, max),
             Kind::Bytes { min, max } => read_bytes(word, min, max),
             Kind::BytesOrUnlimited if word.starts_with('-') => read_number(word, -1, i64::MAX),
             Kind::BytesOrUnlimited => read_bytes(word, 0, MAX_SIGNED_SIZE),
@@ -232,6 +245,9 @@ impl Kind {
         match self {
             Kind::YesNo => "yes or no".to_owned(),
             Kind::Number { min, max } => format!("an integer from {min} to {max}"),
+            Kind::ByteCount { min, max } => {
+                format!("an integer from {min} to {max}, or a size with a unit such as 64kb")
+            }
             Kind::Bytes { min, max: u64::MAX } | Kind::Bytes { min, max: MAX_SIGNED_SIZE } if *min == 0 => {
                 "a size in bytes, or with a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb".to_owned()
             }

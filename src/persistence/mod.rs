@@ -31,6 +31,7 @@ pub(crate) mod append_only;
 pub(crate) mod bounds_file;
 pub mod check;
 pub(crate) mod checksums;
+pub(crate) mod compressed;
 mod error;
 pub(crate) mod leftovers;
 pub(crate) mod lock;

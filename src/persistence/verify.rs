@@ -18,7 +18,7 @@ use super::checksums::{Checksum, PartHead, SUM_PREFIX, sum_lines};
 use super::manifest::{Entry, Manifest};
 use crate::base::sys::MappedFile;
 use crate::rdb::crc::crc64;
-use crate::rdb::{Item, Reader, has_signature};
+use crate::rdb::{Item, Reader, has_signature, is_compressed};
 use crate::resp::parser::MAX_BULK_BYTES;
 use crate::types::byte_text;
 
@@ -195,7 +195,8 @@ fn has_hole(bytes: &[u8], from: usize) -> bool {
 fn rdb_end(bytes: &[u8]) -> Result<usize, Flaw> {
     let is_proven = |(data, sum): (&[u8], &[u8; 8])| *sum != [0; 8] && crc64(data) == u64::from_le_bytes(*sum);
     // The checksum of data that ends with its own checksum is 0, so appended zeros do not pass.
-    if bytes.split_last_chunk().is_some_and(is_proven) {
+    // The loader verifies the checksums of a compressed file while it unpacks that.
+    if bytes.split_last_chunk().is_some_and(is_proven) || is_compressed(bytes) {
         return Ok(bytes.len());
     }
     let (mut reader, mut rest) = (Reader::new(MAX_BULK_BYTES, true), bytes);

@@ -2,8 +2,13 @@
 
 use std::fmt;
 
-use super::ModuleId;
 use super::stream::Flaw;
+use super::{Dialect, ModuleId, Version};
+use crate::types::left_out::{Family, note};
+
+/// Only the file in which a Valkey replica has stored its full sync has such records. Basalt does not ask for them.
+const FORKLESS_COMMAND: u8 = 242;
+const FORKLESS_ADVICE: &str = " (a command inside a forkless sync: let Valkey SAVE the file again)";
 
 /// The kind of error in RDB data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +22,7 @@ pub enum Reason {
     Version(u32),
     /// Data of a newer version than the documented ones, without a checksum.
     Unverified(u32),
-    /// A file that Valkey has compressed as a whole.
+    /// Data that Valkey has compressed as a whole, where no file is read.
     CompressedFile,
     /// An invalid first byte of a length.
     LengthForm(u8),
@@ -118,9 +123,9 @@ impl fmt::Display for Reason {
                 f,
                 "can't handle RDB format version {version} without a checksum (write it with 'rdbchecksum yes')"
             ),
-            Reason::CompressedFile => f.write_str(
-                "a file that is compressed as a whole is not supported (write it with 'rdbcompression yes')",
-            ),
+            Reason::CompressedFile => {
+                f.write_str("only a file can be compressed as a whole (write this data with 'rdbcompression yes')")
+            }
             Reason::LengthForm(byte) => write!(f, "no length begins with the byte {byte:#04x}"),
             Reason::NotALength(encoding) => write!(f, "a length was expected, not the special encoding {encoding}"),
             Reason::StringEncoding(encoding) => write!(f, "unknown string encoding {encoding}"),
@@ -138,9 +143,19 @@ impl fmt::Display for Reason {
                 Some(name) => write!(f, "{name} values are not supported (RDB type {kind})"),
                 None => write!(f, "unknown RDB type {kind}"),
             },
-            Reason::TypeOfVersion { kind, version } => write!(f, "unknown RDB type {kind} of format version {version}"),
+            Reason::TypeOfVersion { kind, version } => {
+                let is_valkey = Version::of_number(version).dialect == Dialect::Valkey;
+                write!(
+                    f,
+                    "unknown RDB type {kind} of format version {version}{}",
+                    note(Family::of_record(kind, is_valkey))
+                )?;
+                f.write_str(if is_valkey && kind == FORKLESS_COMMAND { FORKLESS_ADVICE } else { "" })
+            }
             Reason::Template(id) => write!(f, "hash template {id} is missing or defined twice"),
-            Reason::ModuleKey(id) => write!(f, "keys of the module type '{id}' are not supported"),
+            Reason::ModuleKey(id) => {
+                write!(f, "keys of the module type '{id}' are not supported{}", note(Family::of_type(&id.to_string())))
+            }
             Reason::ModuleVersion(id) => {
                 write!(f, "version {} of the module type '{id}' is not supported", id.version())
             }

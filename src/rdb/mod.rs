@@ -58,8 +58,8 @@ pub(crate) use record::write_record_in;
 pub use record::{Access, Record, RecordFormat, Records, write_record};
 pub(crate) use stream::Supplement;
 pub use string::{Compression, Text};
-pub(crate) use version::Version;
 pub use version::{SIGNATURE_BYTES, has_signature};
+pub(crate) use version::{Version, is_compressed};
 pub use writer::{Header, StreamPosition, StreamWriter};
 
 use crate::types::Encodings;

@@ -9,6 +9,8 @@ use super::{Dialect, Reason, Supplement, length, module, pieces, stream, take_ar
 use crate::types::value::{Value, ValueRef};
 use crate::types::{Encodings, Object};
 
+/// The mark of BLESS in Redis 8.12. It has no payload.
+pub(super) const NO_EVICTION: u8 = 0xf1;
 const IDLE: u8 = 0xf8;
 const FREQUENCY: u8 = 0xf9;
 const EXPIRY_MS: u8 = 0xfc;
@@ -134,7 +136,7 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// Reads a record from `input`.
     pub fn read(input: &mut &'a [u8], max_string_bytes: u64) -> Result<Record<'a>, Reason> {
-        let check_type = |kind| if kind == pieces::TYPE { Ok(()) } else { value::check(kind) };
+        let check_type = |kind| if matches!(kind, pieces::TYPE | NO_EVICTION) { Ok(()) } else { value::check(kind) };
         Record::read_with(input, max_string_bytes, check_type, |kind, input| {
             if kind != pieces::TYPE {
                 return value::skip(kind, input, max_string_bytes);
@@ -149,7 +151,7 @@ impl<'a> Record<'a> {
     pub(super) fn read_with(
         input: &mut &'a [u8],
         max_string_bytes: u64,
-        check_type: impl FnOnce(u8) -> Result<(), Reason>,
+        check_type: impl Fn(u8) -> Result<(), Reason>,
         take_value: impl FnOnce(u8, &mut &'a [u8]) -> Result<&'a [u8], Reason>,
     ) -> Result<Record<'a>, Reason> {
         let all = *input;
@@ -168,6 +170,7 @@ impl<'a> Record<'a> {
                 }
                 IDLE => access = Access::IdleSeconds(length::read_plain(input)?),
                 FREQUENCY => access = Access::Frequency(u8::from_le_bytes(take_array(input)?)),
+                NO_EVICTION => check_type(byte)?,
                 FIRST_OPCODE.. => return Err(Reason::NoKey(byte)),
                 PART if !part => return Err(Reason::ModuleKeyMetadata),
                 module::OLD_TYPE => return Err(module::refuse_old_key(input, max_string_bytes)),

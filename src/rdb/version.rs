@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | 22 | a hash of the 7.4 release candidates (refused) | a hash with expiring fields |
 //! | 23 | a listpack hash of the 7.4 release candidates | a path hash (refused) |
+//! | 241 | a mark that protects the next key from eviction (dropped) | |
 //! | 242 | the field names of compact hashes | a command inside a forkless sync (refused) |
 //! | 243 | the module metadata of a key (refused) | a slot import |
 //!
@@ -15,6 +16,7 @@
 //!   checksum is the evidence that every byte was read as its writer meant it.
 
 use super::hash::{TYPE_EXPIRING_VALKEY, templates};
+use super::record::NO_EVICTION;
 use super::{Dialect, MAX_READ_VERSION, Reason, set, take, value};
 
 /// The start of a file, followed by a four-digit version.
@@ -36,6 +38,11 @@ const FIRST_WITH_CHECKSUM: u32 = 5;
 /// Returns whether `bytes` starts with an RDB signature.
 pub fn has_signature(bytes: &[u8]) -> bool {
     [SIGNATURE, VALKEY_SIGNATURE, COMPRESSED_SIGNATURE].iter().any(|signature| bytes.starts_with(signature))
+}
+
+/// Returns whether `bytes` starts like a file that is compressed as a whole.
+pub(crate) fn is_compressed(bytes: &[u8]) -> bool {
+    bytes.starts_with(COMPRESSED_SIGNATURE)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +107,9 @@ impl Version {
     /// Fails unless the type `kind` means in this version what [`value`] reads under that number.
     #[inline]
     pub(super) fn check_type(self, kind: u8) -> Result<(), Reason> {
+        if kind == NO_EVICTION && self.dialect == Dialect::Redis && self.number > REDIS_8_10 {
+            return Ok(());
+        }
         let has_usual_meaning = match (self.dialect, kind) {
             (_, ..TYPE_EXPIRING_VALKEY) | (Dialect::Valkey, TYPE_EXPIRING_VALKEY) => true,
             // Basalt writes these two: a payload in Valkey's dialect has the version of Redis 7.0, and a file in that

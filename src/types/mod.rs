@@ -25,6 +25,7 @@ pub(crate) mod hash;
 pub(crate) mod hll;
 pub(crate) mod json;
 pub(crate) mod lazy_free;
+pub(crate) mod left_out;
 pub(crate) mod list;
 pub(crate) mod long_double;
 mod lz4;

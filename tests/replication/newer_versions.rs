@@ -2,9 +2,12 @@
 //! data is built here from the published formats.
 
 use std::fs;
+use std::io::Write;
 use std::process::Command;
 
 use basalt::rdb::{crc::crc64, seal};
+use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 use crate::common::conn::{encode, escape};
 use crate::common::server::basalt_binary;
@@ -58,6 +61,16 @@ fn readable() -> Vec<(Vec<u8>, &'static str)> {
             "SPEXPIRETIME s MEMBERS 2 a b => [:4000000000000, :-1]",
         ),
         (
+            file("REDIS0016", &[&b"\xf1\x00\x01a\x01x\xfc"[..], &AT_MS, b"\xf9\x05\xf1\x00\x01b\x01y"].concat()),
+            r#"MGET a b => ["x", "y"]
+               PEXPIRETIME b => :4000000000000"#,
+        ),
+        // A forkless snapshot announces all databases first, and returns to each of them.
+        (
+            file("VALKEY081", b"\xfe\x00\xfb\x02\x00\xfe\x01\xfb\x01\x00\x00\x01a\x01x\xfe\x00\x00\x01a\x01y"),
+            r#"MGET k a => ["v", "y"]"#,
+        ),
+        (
             file("VALKEY090", &[&b"\xf3\x01n\x00\x16\x01h\x01\x01f\x01v"[..], &AT_MS].concat()),
             "HPEXPIRETIME h FIELDS 1 f => [:4000000000000]",
         ),
@@ -71,11 +84,18 @@ fn unreadable() -> Vec<(Vec<u8>, &'static str)> {
     vec![
         (unsummed("REDIS0070", b""), "version 70 without a checksum"),
         (changed, "wrong checksum"),
-        (file("REDIS0016", b"\x21\x01b\x00"), "unknown RDB type 33"),
+        (
+            file("REDIS0016", b"\x21\x01b\x00"),
+            "unknown RDB type 33 of format version 16 (Basalt does not support compressed bitmaps)",
+        ),
         (file("REDIS0015", b"\x20\x01h\x05\x01v"), "hash template 5"),
         (file("REDIS0015", b"\x10\x01h\x01?"), "packed collection"),
         (file("VALKEY081", &[&b"\x17\x01p"[..], &type_23()].concat()), "unknown RDB type 23"),
-        (file("VALKEY081", b"\xf2\x07\x01\x01a"), "unknown RDB type 242"),
+        (
+            file("VALKEY081", b"\xf2\x07\x01\x01a"),
+            "unknown RDB type 242 of format version 81 (a command inside a forkless",
+        ),
+        (file("VALKEY081", b"\xf1\x00\x01b\x01v"), "unknown RDB type 241"),
         (file("VCS\x01\x01\0\0", b""), "compressed as a whole"),
     ]
 }
@@ -83,6 +103,7 @@ fn unreadable() -> Vec<(Vec<u8>, &'static str)> {
 /// Prepares a start from a snapshot file or from the preamble of an append-only file. Also returns the check tool's verdict.
 fn launch_from(snapshot: &[u8], is_preamble: bool) -> (Launch, bool) {
     let (name, tool, append_only, tail) = match is_preamble {
+        true if snapshot.starts_with(b"VCS") => ("appendonly.aof", "check-aof", "yes", Vec::new()),
         true => ("appendonly.aof", "check-aof", "yes", encode(&["SET", "k", "v"])),
         false => ("dump.rdb", "check-rdb", "no", Vec::new()),
     };
@@ -263,7 +284,63 @@ fn the_directives_of_newer_servers_are_accepted() {
     let node = Node::start(Kind::Basalt(1), &directives);
     assert!(node.log().contains("'hash-min-template-entries' has no effect"), "{}", node.log());
     assert_eq!(config(&mut node.conn(), "rdbcompression"), "yes");
-    assert!(node.conn().cmd("CONFIG SET tls-expected-peer-name node").is_error(), "a protection is never ignored");
+    assert!(node.conn().cmd("CONFIG SET tls-groups X25519").is_error(), "a protection is never ignored");
+}
+
+/// Returns a snapshot of several blocks in each of Valkey's compressed forms. Its RDB checksum is wrong.
+fn compressed_files() -> [Vec<u8>; 2] {
+    let records = (0..20_000).flat_map(|n| format!("\x00\x06{n:06}\x01v").into_bytes()).collect::<Vec<u8>>();
+    let mut plain = file("VALKEY081", &records);
+    *plain.last_mut().unwrap() ^= 1;
+    let frame = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Linked).content_checksum(true);
+    let mut lz4 = FrameEncoder::with_frame_info(frame, b"VCS\x01\x01\0\x01".to_vec());
+    lz4.write_all(&plain).unwrap();
+    [
+        lz4.finish().unwrap(),
+        [b"VCS\x01\x02\0\x01".to_vec(), compress_to_vec(&plain[..], CompressionLevel::Fastest)].concat(),
+    ]
+}
+
+#[test]
+fn a_file_that_is_compressed_as_a_whole_loads_unless_it_is_damaged() {
+    in_parallel(vec![false, true], |&is_base| {
+        for whole in compressed_files() {
+            let (launch, is_ok) = launch_from(&whole, is_base);
+            let server = launch.start();
+            wait_until("the file is loaded", || !server.conn().cmd("GET k").is_error());
+            assert!(is_ok && server.conn().ok("DBSIZE").int() == 20_001);
+            let mut changed = whole.clone();
+            *changed.last_mut().unwrap() ^= 1;
+            for damaged in
+                [&changed[..], &whole[..whole.len() / 2], &whole[..whole.len() - 8], &[&whole[..], b"*"].concat()]
+            {
+                let (launch, is_ok) = launch_from(damaged, is_base);
+                let (status, log) = launch.run();
+                assert!(!is_ok && !status.success() && log.contains("cannot be unpacked"), "{log}");
+            }
+        }
+    });
+}
+
+/// Redis 8.12 can create the missing parents of a path.
+#[test]
+fn a_replica_does_not_acknowledge_a_json_write_that_it_cannot_apply() {
+    for command in ["JSON.SET", "JSON.MERGE"] {
+        // The first write finds no key, as on a replica that has evicted it.
+        let writes = [
+            &["JSON.SET", "doc", "$", "1", "XX"][..],
+            &["JSON.SET", "doc", "$", "{}"],
+            &[command, "doc", "$.a.b", "5"],
+        ];
+        let stream = writes.map(encode).concat();
+        let bytes = full_resync(0, SnapshotFraming::Length, &file("REDIS0017", b""), &stream);
+        let primary = FakePrimary::start(move |_, _| Answer { bytes: bytes.clone(), hang_up: false });
+        let replica = Node::start(Kind::Basalt(2), &[]);
+        replica.replicate(primary.port);
+        wait_until("the replica hangs up", || primary.ended() > 0);
+        wait_until("the log names the cause", || replica.log().contains("json-auto-create-deep-paths"));
+        assert_eq!(replica.info().number("unexpected_error_replies"), 1);
+    }
 }
 
 mod peers {

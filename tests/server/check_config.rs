@@ -45,7 +45,7 @@ fn warnings_leave_a_configuration_valid() {
 
 #[test]
 fn every_error_is_reported_with_its_place() {
-    let file = "maxmemory lots\ninclude more.conf\ninclude none.conf\nloadmodule /usr/lib/redisearch.so\n\
+    let file = "maxmemory lots\ninclude more.conf\ninclude none.conf\nloadmodule /usr/lib/other.so\n\
                 rename-command GET FETCH\nrename-command NOPE X\nuser a on +nope\nuser b on +@nope\n\
                 requirepass s3cret extra\nlogfile none/log\ntls-port 6380\ncluster-enabled yes\nreplicaof 127.0.0.1 1\n\
                 unixsocket sock\nunixsocketgroup no-such-group\n";
@@ -56,7 +56,7 @@ fn every_error_is_reported_with_its_place() {
         "error: a.conf:1: 'maxmemory lots': argument must be a memory value",
         "error: more.conf:2: 'maxmemroy 1': Bad directive or wrong number of arguments (Did you mean 'maxmemory'?)",
         "error: a.conf:3: can't open config file 'none.conf'",
-        "error: a.conf:4: 'loadmodule /usr/lib/redisearch.so': the module 'redisearch.so' cannot be loaded",
+        "error: a.conf:4: 'loadmodule /usr/lib/other.so': the module 'other.so' cannot be loaded",
         "error: a.conf:9: 'requirepass (redacted)'",
         "error: command line:1: 'hz",
         "error: a.conf:10: Can't open the log file none/log",

@@ -260,7 +260,7 @@ fn no_accepted_number_breaks_the_node() {
     let numbers = table::all().filter(|directive| directive.has_value() && directive.change == Change::Runtime);
     for directive in numbers {
         let (min, max) = match directive.kind {
-            Kind::Number { min, max } => (min.to_string(), max.to_string()),
+            Kind::Number { min, max } | Kind::ByteCount { min, max } => (min.to_string(), max.to_string()),
             Kind::Bytes { min, max } => (min.to_string(), max.to_string()),
             Kind::BytesOrPercent { min_percent, .. } => (format!("{min_percent}%"), u64::MAX.to_string()),
             _ => continue,

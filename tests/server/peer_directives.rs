@@ -254,3 +254,23 @@ mod peers {
         assert_eq!(lines_with(&start_from(&stock), "no effect"), [""; 0]);
     }
 }
+
+#[test]
+fn the_lines_of_bundled_modules_warn_and_survive_a_rewrite() {
+    let modules = ["redisearch.so", "redistimeseries.so", "libsearch.so", "libvalkey_bloom.so", "libvalkey_ldap.so"];
+    let mut lines = modules.map(|file| format!("loadmodule /usr/lib/modules//{file}")).to_vec();
+    lines.extend(
+        ["search-workers 4", "ts-chunk-size-bytes 8192", "search.reader-threads 2", "bf.bloom-capacity 5"]
+            .map(Into::into),
+    );
+    let sizes = "commandlog-request-larger-than 1mb\ncommandlog-reply-larger-than -1\nrepl-compression 3\nrdma-port 7\nrename-command ARSET \"\"\n";
+    let server = Launch::basalt().config("node.conf", &format!("{}\n{sizes}", lines.join("\n"))).start();
+    assert_eq!(lines_with(&server, "Basalt does not support").len(), lines.len() + 1);
+    let mut conn = server.conn();
+    assert_eq!(config(&mut conn, "commandlog-request-larger-than"), "1048576");
+    conn.ok("ACL SETUSER app -bless +himport +@search");
+    conn.ok("CONFIG REWRITE");
+    let rewritten = fs::read_to_string(server.dir().join("node.conf")).unwrap();
+    lines.push("commandlog-request-larger-than 1048576".into());
+    assert!(lines.iter().all(|line| rewritten.lines().any(|kept| kept == line)), "{rewritten}");
+}

@@ -11,7 +11,7 @@ use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::ext::Extension;
-use x509_cert::ext::pkix::BasicConstraints;
+use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 use x509_cert::time::Validity;
 
 const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
@@ -107,6 +107,21 @@ pub(crate) fn common_name(der: &[u8]) -> Option<Vec<u8>> {
     let name = attributes.find(|attribute| attribute.oid == COMMON_NAME)?.value;
     let is_text = matches!(name.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString);
     is_text.then(|| name.value().to_vec())
+}
+
+/// Returns a certificate's DNS names in lower case, or its common name if it has none.
+pub(super) fn host_names(der: &[u8]) -> Vec<String> {
+    const DNS_NAME_TAG: u8 = 0x82;
+    let extensions = Certificate::parse(der).and_then(|certificate| certificate.extensions).unwrap_or_default();
+    let alternatives =
+        decodable_elements::<Extension>(extensions).find(|extension| extension.extn_id == SubjectAltName::OID);
+    let alternatives = alternatives.as_ref().and_then(|extension| elements(extension.extn_value.as_bytes()));
+    let dns_names = alternatives.into_iter().flatten().filter(|name| name.first() == Some(&DNS_NAME_TAG));
+    let mut names = Vec::from_iter(dns_names.map(|name| content(name).unwrap_or_default().to_vec()));
+    if names.is_empty() {
+        names.extend(common_name(der));
+    }
+    names.iter().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).collect()
 }
 
 /// Returns the URIs among a certificate's subject alternative names.

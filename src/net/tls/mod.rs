@@ -57,8 +57,17 @@ pub struct Settings<'a> {
     pub protocols: &'a str,
     pub ciphers: &'a str,
     pub ciphersuites: &'a str,
+    /// The names of which another node's certificate must have one, separated by spaces.
+    pub peer_names: &'a str,
     pub prefer_server_ciphers: bool,
     pub sessions: Option<Sessions>,
+}
+
+impl Settings<'_> {
+    pub(crate) fn check_algorithms(&self) -> Result<(), String> {
+        algorithms::versions(self.protocols)?;
+        algorithms::provider(self.ciphers, self.ciphersuites).map(drop)
+    }
 }
 
 /// The certificates in use, for INFO.
@@ -94,20 +103,22 @@ impl Context {
         let client_key = client_key.unwrap_or_else(|| server_key.clone());
         let trusted = files.authorities(settings.ca_file, settings.ca_dir)?;
         let authority = trusted.iter().filter_map(|der| Summary::of(der)).min_by_key(|summary| summary.not_after_s);
-        let server_config = |client_auth, sessions| -> Result<_, String> {
+        let server_config = |client_auth, peer_names, sessions| -> Result<_, String> {
+            let verifier = Verifier::new(trusted.clone(), client_auth, &provider)?.expecting(peer_names);
             let mut server = ServerConfig::builder_with_provider(provider.clone())
                 .with_protocol_versions(&versions)
                 .map_err(|error| error.to_string())?
-                .with_client_cert_verifier(Arc::new(Verifier::new(trusted.clone(), client_auth, &provider)?))
+                .with_client_cert_verifier(Arc::new(verifier))
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key.clone())));
             server.ignore_client_order = settings.prefer_server_ciphers;
             resumption::configure(&mut server, sessions).map_err(|error| error.to_string())?;
             Ok(Arc::new(server))
         };
-        let server = server_config(settings.client_auth, settings.sessions)?;
-        let bus = server_config(ClientAuth::Required, None)?;
+        let server = server_config(settings.client_auth, "", settings.sessions)?;
+        let bus = server_config(ClientAuth::Required, settings.peer_names, None)?;
 
-        let verifier = Arc::new(Verifier::new(trusted, ClientAuth::Required, &provider)?);
+        let verifier =
+            Arc::new(Verifier::new(trusted, ClientAuth::Required, &provider)?.expecting(settings.peer_names));
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .map_err(|error| error.to_string())?

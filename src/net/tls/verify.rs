@@ -1,5 +1,6 @@
 //! Verifies peer certificates, and requests them from clients (`tls-auth-clients`). A peer is trusted if its chain
-//! leads to an authority in `tls-ca-cert-file` or `tls-ca-cert-dir`. As in Redis, host names are not checked.
+//! leads to an authority in `tls-ca-cert-file` or `tls-ca-cert-dir`. As in Redis, the dialled name is not checked, but
+//! `tls-expected-peer-name` is.
 //!
 //! rustls verifies the chain, except for two kinds of certificates that it rejects but that are common with Redis:
 //! - a self-signed certificate that is itself among the trusted certificates (`openssl req -x509`)
@@ -20,7 +21,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use webpki::RawPublicKeyEntity;
 
 use super::ClientAuth;
-use super::certificate::{Certificate, content};
+use super::certificate::{Certificate, content, host_names};
 
 type SignatureCheckResult = Result<HandshakeSignatureValid, Error>;
 
@@ -34,6 +35,8 @@ pub(super) struct Verifier {
     client_chains: Option<Arc<dyn ClientCertVerifier>>,
     client_auth: ClientAuth,
     algorithms: WebPkiSupportedAlgorithms,
+    /// A peer needs one of these names, unless there is none.
+    names: Vec<String>,
 }
 
 impl Verifier {
@@ -56,7 +59,19 @@ impl Verifier {
         let build = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let client_chains = (!roots.is_empty()).then(build).transpose().map_err(|error| error.to_string())?;
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Verifier { trusted, roots, root_keys, client_chains, client_auth, algorithms })
+        Ok(Verifier { trusted, roots, root_keys, client_chains, client_auth, algorithms, names: Vec::new() })
+    }
+
+    pub(super) fn expecting(self, names: &str) -> Verifier {
+        Verifier { names: names.split_whitespace().map(str::to_ascii_lowercase).collect(), ..self }
+    }
+
+    fn verify_name(&self, der: &CertificateDer<'_>) -> Result<(), Error> {
+        let is_expected = |own: &String| self.names.iter().any(|expected| is_match(own, expected));
+        if self.names.is_empty() || host_names(der).iter().any(is_expected) {
+            return Ok(());
+        }
+        Err(Error::General("the certificate has none of the names in 'tls-expected-peer-name'".into()))
     }
 
     /// Verifies the two kinds of certificates that rustls rejects: a self-signed certificate that is itself trusted,
@@ -114,6 +129,17 @@ impl Verifier {
     }
 }
 
+/// Compares a certificate's name with an expected one. A wildcard stands for one whole label, above at least two others.
+fn is_match(own: &str, expected: &str) -> bool {
+    if expected.starts_with('.') {
+        return own.len() > expected.len() && own.ends_with(expected);
+    }
+    match own.strip_prefix("*.").filter(|domain| domain.contains('.')) {
+        Some(domain) => expected.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        None => own == expected,
+    }
+}
+
 fn version_1_key(der: &[u8]) -> Option<&[u8]> {
     Certificate::parse(der).filter(|certificate| certificate.is_version_1).map(|certificate| certificate.public_key)
 }
@@ -150,6 +176,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        self.verify_name(der)?;
         if let Some(verdict) = self.verify_directly(der, now) {
             return verdict.map(|()| ClientCertVerified::assertion());
         }
@@ -188,6 +215,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        self.verify_name(der)?;
         let verdict = self.verify_directly(der, now).unwrap_or_else(|| {
             let parsed = ParsedCertificate::try_from(der)?;
             verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)
@@ -215,5 +243,27 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_covers_one_label_and_a_leading_dot_any_depth() {
+        for (own, expected) in [("a.b.c", "a.b.c"), ("*.b.c", "a.b.c"), ("x.a.b.c", ".b.c"), ("*.b.c", ".b.c")] {
+            assert!(is_match(own, expected), "{own} {expected}");
+        }
+        for (own, expected) in [
+            ("*.b.c", "x.a.b.c"),
+            ("*.b.c", "b.c"),
+            ("*.c", "b.c"),
+            ("a*.b.c", "ab.b.c"),
+            ("b.c", ".b.c"),
+            ("ab.c", ".b.c"),
+        ] {
+            assert!(!is_match(own, expected), "{own} {expected}");
+        }
     }
 }

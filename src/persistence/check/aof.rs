@@ -14,6 +14,7 @@ use crate::base::clock;
 use crate::base::sys::MappedFile;
 use crate::config::Config;
 use crate::persistence::append_only::MAX_MANIFEST_BYTES;
+use crate::persistence::compressed;
 use crate::persistence::manifest::{Manifest, without_byte_order_mark};
 use crate::persistence::{Kind, side_files, verify};
 use crate::types::byte_text;
@@ -179,6 +180,7 @@ impl Session<'_> {
         let may_cut = self.options.fixes || self.options.until_s.is_some();
         let opened =
             trial::inspect(part.path).and_then(|_| OpenOptions::new().read(true).write(may_cut).open(part.path));
+        let opened = opened.and_then(|file| compressed::plain(file, part.path));
         let (mapped, file) = match opened.and_then(|file| Ok((MappedFile::new(&file)?, file))) {
             Ok(opened) => opened,
             Err(error) => {

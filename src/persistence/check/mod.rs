@@ -26,6 +26,7 @@ use crate::base::clock;
 use crate::base::sys::MappedFile;
 use crate::config::Config;
 use crate::config::cli::{Checker, version_line};
+use crate::persistence::compressed;
 use source::Source;
 
 const RDB_USAGE: &str = "Usage: basalt check-rdb [--config FILE] FILE...";
@@ -98,7 +99,9 @@ fn take_value(args: &mut Vec<OsString>, option: &str) -> Option<OsString> {
 }
 
 fn check_rdb(path: &Path, config: &Config, out: &mut dyn Write) -> io::Result<bool> {
-    let opened = File::open(path).and_then(|file| Ok((MappedFile::new(&file)?, file)));
+    let opened = File::open(path)
+        .and_then(|file| compressed::plain(file, path))
+        .and_then(|file| Ok((MappedFile::new(&file)?, file)));
     match opened {
         Ok((mapped, file)) => {
             let mut source = Source::of_file(&mapped, &file);

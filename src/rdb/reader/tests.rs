@@ -389,7 +389,7 @@ fn unsupported_data_is_refused_by_name() {
         ),
         (
             b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\x07\x01k\x81\x30\x16\xe5\xa2\x89\x82\x14\x04",
-            "RDB: at byte 30: keys of the module type 'MBbloomCF' are not supported",
+            "RDB: at byte 30: keys of the module type 'MBbloomCF' are not supported (Basalt does not support cuckoo filters)",
         ),
         (b"\x1c\x01k", "RDB: at byte 10: array values are not supported (RDB type 28)"),
         (b"\x08\x01k", "RDB: at byte 10: unknown RDB type 8"),

@@ -9,7 +9,6 @@ use super::rules::{COMMAND_NOT_ALLOWED_ERROR, Rules, WRONG_ARITY_ERROR};
 use super::{Attempt, Need};
 use crate::acl::Denial;
 use crate::base::clock;
-use crate::commands::left_out;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::{Error, Flags, Handler, Server};
@@ -36,6 +35,7 @@ use crate::shard::push::monitor::monitor_line;
 use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Shard, ShardIo, server};
 use crate::tracking::Reader;
+use crate::types::left_out;
 
 const UNKNOWN_COMMAND: &[u8] = b"ERR Unknown Redis command called from script";
 const REPLY_TOO_LARGE: Error =
@@ -107,7 +107,7 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> Result<u64, Need> {
         let Some(id) = self.env.commands.lookup(&call.args) else {
-            let error = Error::concat(&[UNKNOWN_COMMAND, left_out::note(call.args.get(0)).as_bytes()]);
+            let error = Error::concat(&[UNKNOWN_COMMAND, left_out::command_note(call.args.get(0)).as_bytes()]);
             return Ok(fail_call(&mut self.metrics, call, &error));
         };
         let command = self.env.commands.get(id);

@@ -116,3 +116,25 @@ fn the_cluster_bus_wants_a_certificate_where_clients_need_none() {
     let _stranger = pki.connect(bus, "");
     wait_for_log(&basalt, "peer sent no certificates");
 }
+
+#[test]
+fn other_nodes_need_the_expected_name_and_clients_do_not() {
+    let (pki, bus) = (Pki::new(), free_port());
+    let primary = pki.basalt(&["--repl-diskless-sync-delay", "0"]);
+    // The common name does not count beside a DNS name.
+    let replica = pki.basalt(&["--tls-expected-peer-name", "server other"]);
+    let mut conn = replica.conn();
+    conn.ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port + 1));
+    wait_for_log(&replica, "none of the names in 'tls-expected-peer-name'");
+    assert!(!is_linked(&mut conn) && pki.is_served(&replica, ALICE));
+    for value in [" ", "a\tb"] {
+        assert!(conn.argv(&["CONFIG", "SET", "tls-expected-peer-name", value]).text().contains("an empty string"));
+    }
+    assert!(!conn.argv(&["CONFIG", "SET", "tls-expected-peer-name", "other LocalHost"]).is_error());
+    wait_until("the link is up", || is_linked(&mut conn));
+
+    let lines = format!("cluster-enabled yes\ntls-cluster yes\ncluster-port {bus}\ntls-expected-peer-name node");
+    let node = pki.launch(Launch::basalt(), &lines).start();
+    let _stranger = pki.connect(bus, ALICE);
+    wait_for_log(&node, "none of the names");
+}

@@ -12,7 +12,6 @@ use tracing::warn;
 
 use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
-use crate::commands::left_out;
 use crate::config::Config;
 use crate::control::persistence::Files;
 use crate::control::replication::replica::apply::FollowError;
@@ -23,6 +22,7 @@ use crate::persistence::check::conversion::{CONVERSION_ADVICE, detect_conversion
 use crate::persistence::check::source::Source;
 use crate::rdb::{self, Reason};
 use crate::shard::replay::may_depend_on_data;
+use crate::types::left_out;
 
 const ADVICE_RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again. \
     If 'cluster-enabled' is new, you can also start without it, empty all databases but 0, and save or rewrite the file.";
@@ -140,7 +140,7 @@ impl Files {
             FollowError::Unknown(command)
             | FollowError::NotReplicated(command)
             | FollowError::Failed { command, .. } => {
-                let note = left_out::note(command.as_bytes());
+                let note = left_out::command_note(command.as_bytes());
                 let what = format!("at byte {at}, it has the command '{command}'{note}, which Basalt cannot replay");
                 let advice =
                     "Check 'rename-command', or rewrite the file with the server that wrote it (BGREWRITEAOF).";

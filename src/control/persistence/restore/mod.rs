@@ -40,6 +40,7 @@ use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::FileEnd;
 use crate::persistence::check::trial;
 use crate::persistence::checksums::{self, Checksum};
+use crate::persistence::compressed;
 use crate::persistence::{
     Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, page_cache, side_files,
 };
@@ -314,14 +315,17 @@ impl ControlExecutor {
         let Some(restore) = &mut self.files.restore else { return };
         let path = restore.part.path.clone();
         info!("Reading {}: {} bytes", path.display(), restore.part.len);
-        let file = match File::open(&path) {
-            Ok(file) => file,
+        let opened = File::open(&path).and_then(|file| compressed::plain(file, &path));
+        let (plain_len, file) = match opened.and_then(|file| Ok((file.metadata()?.len(), file))) {
+            Ok(opened) => opened,
             Err(error) => {
                 exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display()))
             }
         };
         restore.read = 0;
         if restore.part.kind == Kind::Rdb {
+            restore.total_bytes = (restore.total_bytes + plain_len).saturating_sub(restore.part.len);
+            restore.part.len = plain_len;
             restore.file = Some(file);
             let (id, flushes) = (restore.id, restore.reloads.is_some());
             let begin = BarrierWork::BeginLoading { id, mode: Loading::Blocking, flushes };

@@ -2,9 +2,9 @@
 
 use tracing::{error, warn};
 
-use crate::commands::left_out;
 use crate::control::replication::replica::stream::StreamError;
 use crate::shard::replay;
+use crate::types::left_out;
 
 /// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
 /// only counted.
@@ -30,7 +30,7 @@ impl std::fmt::Display for FollowError {
         match self {
             FollowError::Stream(error) => error.fmt(f),
             FollowError::Unknown(command) => {
-                let note = left_out::note(command.as_bytes());
+                let note = left_out::command_note(command.as_bytes());
                 write!(
                     f,
                     "it has sent the command '{command}'{note}, which is not known here in this form or under this name"
