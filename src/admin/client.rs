@@ -83,7 +83,10 @@ impl Client {
             accepted(Reply::Error(text.replace(char::is_control, "?")))?;
         }
         let len = head.trim_end().strip_prefix('$').and_then(|len| len.parse::<u32>().ok());
-        stream.by_ref().take(len.ok_or(io::Error::other("the reply is not a text"))?.into()).read_to_end(&mut value)?;
+        stream
+            .by_ref()
+            .take(len.ok_or(io::Error::other("it does not answer as Redis does"))?.into())
+            .read_to_end(&mut value)?;
         stream.read_exact(&mut [0; 2]).map(|()| value)
     }
 

@@ -1,5 +1,5 @@
-//! Tools for operators: metrics, the web console, `basalt top`, the health check, backups, and the Sentinel and cluster
-//! helpers.
+//! Tools for operators: metrics, the web console, `basalt top`, the health check, backups, the check before a migration,
+//! and the Sentinel and cluster helpers.
 //!
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
@@ -14,6 +14,7 @@ mod group_cluster;
 mod healthcheck;
 pub(crate) mod http;
 mod metrics;
+mod migration;
 mod progress;
 mod sample;
 pub(crate) mod sentinel_tools;
@@ -27,7 +28,7 @@ use std::process::ExitCode;
 
 use crate::config::cli;
 
-type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>);
+type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<ExitCode>);
 
 /// Rewrites `basalt help [TOOL]` as `basalt [TOOL] --help`, unless `help` is a configuration file.
 pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
@@ -45,16 +46,29 @@ pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
 
 fn tool(name: &str) -> Option<Tool> {
     let tool: Tool = match name {
-        "--join" => (sentinel_tools::join_command(), sentinel_tools::join),
-        "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
-        "--healthcheck" => (healthcheck::command(), healthcheck::run),
-        "create-cluster" => (create_cluster::command(), create_cluster::run),
-        "add-group" => (group_cluster::add_command(), group_cluster::add),
-        "remove-group" => (group_cluster::remove_command(), group_cluster::remove),
-        "rebalance" => (group_cluster::rebalance_command(), group_cluster::rebalance),
-        "backup" => (backup::backup_command(), backup::create),
-        "restore" => (backup::restore_command(), backup::restore),
-        "top" => (top::command(), top::run),
+        "--join" => {
+            (sentinel_tools::join_command(), |matches| sentinel_tools::join(matches).map(|()| ExitCode::SUCCESS))
+        }
+        "--hand-over" => (sentinel_tools::hand_over_command(), |matches| {
+            sentinel_tools::hand_over(matches).map(|()| ExitCode::SUCCESS)
+        }),
+        "--healthcheck" => (healthcheck::command(), |matches| healthcheck::run(matches).map(|()| ExitCode::SUCCESS)),
+        "create-cluster" => {
+            (create_cluster::command(), |matches| create_cluster::run(matches).map(|()| ExitCode::SUCCESS))
+        }
+        "add-group" => {
+            (group_cluster::add_command(), |matches| group_cluster::add(matches).map(|()| ExitCode::SUCCESS))
+        }
+        "remove-group" => {
+            (group_cluster::remove_command(), |matches| group_cluster::remove(matches).map(|()| ExitCode::SUCCESS))
+        }
+        "rebalance" => (group_cluster::rebalance_command(), |matches| {
+            group_cluster::rebalance(matches).map(|()| ExitCode::SUCCESS)
+        }),
+        "backup" => (backup::backup_command(), |matches| backup::create(matches).map(|()| ExitCode::SUCCESS)),
+        "restore" => (backup::restore_command(), |matches| backup::restore(matches).map(|()| ExitCode::SUCCESS)),
+        "top" => (top::command(), |matches| top::run(matches).map(|()| ExitCode::SUCCESS)),
+        migration::NAME => (migration::command(), migration::run),
         _ => return None,
     };
     Some(tool)
@@ -62,16 +76,18 @@ fn tool(name: &str) -> Option<Tool> {
 
 /// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
 pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
-    let args: Vec<OsString> = args.into_iter().skip(1).collect();
+    let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run) = tool(args.first()?.to_str()?)?;
-    if url::is_misplaced(&args) {
+    if args[0] == migration::NAME {
+        migration::mark_url(&mut args);
+    }
+    if url::misplaced_at(&args).is_some() {
         eprintln!("{}", url::MISPLACED);
         return Some(ExitCode::FAILURE);
     }
     // Avoid clap's exit code 2, which container engines reserve.
-    let has_failed = match client::Options::add_arguments_to(command).try_get_matches_from(args) {
-        Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).is_err(),
-        Err(usage) => usage.print().is_err() || usage.use_stderr(),
-    };
-    Some(ExitCode::from(u8::from(has_failed)))
+    Some(match client::Options::add_arguments_to(command).try_get_matches_from(args) {
+        Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).unwrap_or(ExitCode::FAILURE),
+        Err(usage) => ExitCode::from(u8::from(usage.print().is_err() || usage.use_stderr())),
+    })
 }

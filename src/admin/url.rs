@@ -43,12 +43,13 @@ impl Url {
     }
 }
 
-/// Returns whether a tool's arguments have a URL in a place where an error could quote its password.
-pub(super) fn is_misplaced(args: &[OsString]) -> bool {
-    args.windows(2).take_while(|pair| pair[1] != "--").any(|pair| {
+/// Returns the index of a URL among a tool's arguments that is in a place where an error could quote its password.
+pub(super) fn misplaced_at(args: &[OsString]) -> Option<usize> {
+    let before = args.windows(2).take_while(|pair| pair[1] != "--").position(|pair| {
         let word = pair[1].to_string_lossy();
         word.contains("://") && !word.starts_with('-') && pair[0] != "-u" && pair[0] != "--url"
-    })
+    });
+    before.map(|at| at + 1)
 }
 
 fn percent_decode(text: &str) -> Option<Vec<u8>> {

@@ -249,6 +249,7 @@ Examples:
   basalt backup FOLDER HOST:PORT                saves that node, or its whole group or cluster
   basalt restore --help                         how to load such a backup
   basalt top -p 7777                            shows what that node is doing
+  basalt check-migration redis://HOST:PORT      says whether Basalt can replace that node or its cluster
   basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does

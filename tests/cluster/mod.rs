@@ -14,5 +14,5 @@ mod pubsub;
 mod redirection;
 mod shutdown;
 mod slot_commands;
-mod support;
+pub(crate) mod support;
 mod tools;

@@ -6,6 +6,7 @@ mod admin;
 mod balancing;
 mod bursts;
 mod check_config;
+mod check_migration;
 mod churn;
 mod client_memory;
 mod client_tools;
