@@ -38,13 +38,15 @@ pub(super) fn check_replication(source: &mut Source, findings: &mut Findings<'_>
     if source.needs_login {
         findings.differs("Basalt needs 'masterauth' to follow this node, and so does this node after the failover.");
     }
-    let known = source.client.run(&format!("COMMAND INFO psync replconf failover {}", PROPAGATED.join(" ")))?;
-    let [psync, replconf, failover, propagated @ ..] = items(&known) else {
-        return Err(refusal("COMMAND INFO is malformed"));
-    };
-    for (name, _) in PROPAGATED.iter().zip(propagated).filter(|(_, info)| **info == Reply::Null) {
-        findings.blocks(format!("{name} is disabled or renamed, but the node sends its replicas that name."));
+    for name in PROPAGATED {
+        // COMMAND INFO would nest the key specifications too deeply for the client.
+        let keys = source.client.request(&["COMMAND", "GETKEYS", name, "key", "1"])?;
+        if matches!(keys, Reply::Error(text) if text.starts_with("ERR Invalid command")) {
+            findings.blocks(format!("{name} is disabled or renamed, but the node sends its replicas that name."));
+        }
     }
+    let known = source.client.run("COMMAND INFO psync replconf failover")?;
+    let [psync, replconf, failover] = items(&known) else { return Err(refusal("COMMAND INFO is malformed")) };
     if [psync, replconf].contains(&&Reply::Null) {
         findings
             .blocks("PSYNC or REPLCONF is disabled or renamed, so no replica can follow. Copy the keys with a tool.");
