@@ -181,11 +181,6 @@ impl Registry {
         self.add(body, Retention::UntilFlush).sha
     }
 
-    /// Caches the body of an EVAL that another member runs.
-    pub(crate) fn keep_evictable(&self, body: &[u8]) {
-        self.add(body, Retention::Evictable);
-    }
-
     fn make_room(&self, Scripts { by_sha, evictable, bytes }: &mut Scripts) {
         if evictable.len() >= MAX_EVICTABLE_SCRIPTS
             && let Some(oldest) = (0..evictable.len()).min_by_key(|i| evictable[*i].last_used.load(Relaxed))

@@ -15,6 +15,7 @@ use crate::session::table::ClientTable;
 use crate::session::upstream::{Owed, Purpose, Upstream};
 use crate::shard::pipeline::Step;
 use crate::shard::push::tracking::{Invalidator, Tracking};
+use crate::shard::scripts::Scripts;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Mode, Settings};
@@ -67,7 +68,7 @@ fn block_argument(args: &Args<'_>, first_key: usize) -> Option<usize> {
 
 /// Queues a command for the primary. Clients assume that a connection keeps the scripts that it has run. So this member
 /// keeps them too, and EVALSHA takes its script along: once per link, and always in a block, which NOSCRIPT would tear.
-fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Owed) {
+fn push(env: &Env, scripts: &mut Scripts, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Owed) {
     let command = env.commands.get(id);
     client.identity.has_forwarded_write |=
         command.flags.has(Flags::WRITE) || command.group == Group::Scripting && !only_reads(command);
@@ -80,14 +81,13 @@ fn push(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>, owed: Ow
         let request = env.acl_request(id, args, client.session.database);
         client.session.restricted_user().is_none_or(|user| user.check(&request).is_ok())
     };
-    let registry = &env.shared.scripting.registry;
     if matches!(command.handler, Handler::Server(Server::Eval)) && may_use(id) {
-        registry.keep_evictable(args.get(1));
+        scripts.cache(args.get(1));
     }
     let name = name.filter(|name| may_use(id) && env.commands.find(name).is_some_and(may_use));
     let Some(upstream) = &mut client.upstream else { return };
     let name = name.filter(|_| upstream.in_multi || !upstream.has_script(args.get(1)));
-    let body = name.and_then(|_| registry.body_of(args.get(1)));
+    let body = name.and_then(|_| env.shared.scripting.registry.body_of(args.get(1)));
     let mut words = Vec::from_iter(args.iter_from(0));
     if let (Some(name), Some(body)) = (name, &body) {
         if !upstream.in_multi {
@@ -116,7 +116,7 @@ fn only_reads(command: &Command) -> bool {
 }
 
 /// Queues a new command for the primary, and follows its effect on the session there.
-fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
+fn push_new(env: &Env, scripts: &mut Scripts, client: &mut Client, id: CommandId, args: &Args<'_>) {
     let is_muted = client.session.reply_mode != ReplyMode::On;
     if client.session.reply_mode == ReplyMode::Skip {
         client.session.reply_mode = ReplyMode::On;
@@ -168,13 +168,19 @@ fn push_new(env: &Env, client: &mut Client, id: CommandId, args: &Args<'_>) {
         None if is_scan(command) => Owed::Scan,
         None => Owed::Deliver,
     };
-    push(env, client, id, args, owed);
+    push(env, scripts, client, id, args, owed);
 }
 
 impl Failover {
     /// Routes a command of a forwarded client. Returns `None` if it runs here now.
     #[cold]
-    pub(in crate::shard) fn forward(&mut self, env: &Env, client: &mut Client, args: &Args<'_>) -> Option<Step> {
+    pub(in crate::shard) fn forward(
+        &mut self,
+        env: &Env,
+        scripts: &mut Scripts,
+        client: &mut Client,
+        args: &Args<'_>,
+    ) -> Option<Step> {
         let id = env.commands.resolve(args).ok().map(|(id, _)| id);
         let situation = self.situation(env);
         let place = id.zip(client.upstream.as_deref()).map(|(id, it)| place_of(env, &situation, client, it, id, args));
@@ -187,7 +193,7 @@ impl Failover {
                 Step::Wait
             }
             Route::Primary => {
-                push_new(env, client, id?, args);
+                push_new(env, scripts, client, id?, args);
                 client.traffic.last_command = id;
                 client.clear_caching_flag(&env.commands, id);
                 Step::Done
@@ -241,7 +247,8 @@ impl Shard {
             upstream.block_database = Some(multi.database);
             upstream.push(&[b"MULTI"], Owed::Discard);
             for request in &multi.batch.requests {
-                push(&self.env, client, request.command, &multi.batch.args(request), Owed::Discard);
+                let args = multi.batch.args(request);
+                push(&self.env, &mut self.scripts, client, request.command, &args, Owed::Discard);
             }
             forget_block(&mut self.batches, client);
         }

@@ -24,7 +24,7 @@ impl Shard {
         known: LookaheadHints,
     ) -> Step {
         if client.upstream.is_some()
-            && let Some(step) = self.failover.forward(&self.env, client, args)
+            && let Some(step) = self.failover.forward(&self.env, &mut self.scripts, client, args)
         {
             return step;
         }

@@ -68,7 +68,7 @@ use crate::config::Config;
 use crate::observe::stats::{CallResult, Counters};
 use crate::resp::{Args, Mark, Out, SMALL_REPLY_BYTES, Writer};
 use crate::runtime::ExecutorId;
-use crate::script::{Engine, Libraries, Registry, Run};
+use crate::script::{Engine, Libraries, Registry, Run, Source};
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, PauseReason};
 use crate::session::credit::Dropped;
@@ -125,6 +125,11 @@ impl Scripts {
     /// Compiles the function libraries of a snapshot.
     pub(super) fn compile_libraries(&mut self, codes: &[Vec<u8>]) -> Result<Libraries, Error> {
         self.engine.compile_libraries(codes.iter().map(Vec::as_slice))
+    }
+
+    /// Caches the body of an EVAL that another member runs, if it compiles. That member reports any error.
+    pub(super) fn cache(&mut self, body: &[u8]) {
+        _ = self.engine.program(Source::Body, body);
     }
 
     pub(super) fn is_idle(&self) -> bool {

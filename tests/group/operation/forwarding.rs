@@ -159,6 +159,21 @@ fn a_block_runs_on_the_old_primary_only_if_each_of_its_commands_would() {
 
 /// StackExchange.Redis releases a lock in this way, and does not try again after a conflict.
 #[test]
+fn the_old_primary_caches_a_forwarded_script_only_if_it_compiles() {
+    let group = start(&[]);
+    let mut conn = session(&group, "SET key 1");
+    let shas =
+        ["return(7)", "return(("].map(|body| conn.ok(&format!("EVAL return(redis.sha1hex(ARGV[1])) 0 {body}")).text());
+    let (old, _) = hand_over(&group);
+    assert_eq!(conn.ok("EVAL return(7) 0").int(), 7);
+    conn.send(&["EVAL", "return((", "0"]).unwrap();
+    conn.read().unwrap();
+    make_primary(&group, old);
+    let known = group[old].conn().ok(&format!("SCRIPT EXISTS {}", shas.join(" ")));
+    assert_eq!(known.items().iter().map(Reply::int).collect::<Vec<_>>(), [1, 0]);
+}
+
+#[test]
 fn a_hand_over_waits_for_an_open_watch() {
     let group = start(&[]);
     // A slow machine may need another attempt, because the wait is limited.
