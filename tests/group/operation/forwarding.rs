@@ -157,7 +157,6 @@ fn a_block_runs_on_the_old_primary_only_if_each_of_its_commands_would() {
     assert_eq!(texts(group[old].conn().ok("CONFIG GET maxmemory-samples"))[1], "5");
 }
 
-/// StackExchange.Redis releases a lock in this way, and does not try again after a conflict.
 #[test]
 fn the_old_primary_caches_a_forwarded_script_only_if_it_compiles() {
     let group = start(&[]);
@@ -173,6 +172,7 @@ fn the_old_primary_caches_a_forwarded_script_only_if_it_compiles() {
     assert_eq!(known.items().iter().map(Reply::int).collect::<Vec<_>>(), [1, 0]);
 }
 
+/// StackExchange.Redis releases a lock in this way, and does not try again after a conflict.
 #[test]
 fn a_hand_over_waits_for_an_open_watch() {
     let group = start(&[]);
