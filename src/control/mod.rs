@@ -48,7 +48,7 @@ use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::daemon::Signals;
 use crate::observe::replication::Status;
-use crate::runtime::{Event, ExecutorId, Service};
+use crate::runtime::{Event, ExecutorId, Service, tokens};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{HandoverPeer, Message, ShardIo, Shared};
@@ -57,20 +57,38 @@ use cluster::{ClusterSide, GroupClusterSide, Migrations};
 use collector::{Collector, Demand};
 use group::GroupSide;
 use group::verify::Verifier;
-use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
+use persistence::{Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
 use replication::primary::io::PrimarySide;
 use replication::replica::apply::Applier;
 use replication::replica::dispatch::Dispatcher;
 use replication::replica::io::ReplicaSide;
 use replication::replica::late_reads::LateReads;
-use replication::spools::{PRIMARY_SPOOLS_TOKEN, REPLICA_SPOOLS_TOKEN};
 use replication::status::Stats;
 use roles::Roles;
 use shutdown::ShutdownState;
 
-/// Token of the signal descriptor.
-const SIGNALS_TOKEN: u32 = 0;
+tokens! {
+    /// The descriptors that the control executor listens on or watches. A resolver signals finished name lookups.
+    enum Token {
+        Signals,
+        FileThreads,
+        PrimarySpools,
+        ReplicaSpools,
+        ReplicaResolver,
+        InquiryResolver,
+        GroupStateSaved,
+        CatalogSaved,
+        GroupResolver,
+        /// SENTINEL FAILOVER on the group's Sentinel port.
+        HandOverRequested,
+        BusListener,
+        /// Of the cluster bus, or of the links between groups, which replace it.
+        BusResolver,
+        NodesFileSaved,
+        MigrationResolver,
+    }
+}
 
 /// The interval of the control executor's periodic work.
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
@@ -134,7 +152,7 @@ impl ControlExecutor {
         let Opened { signals, found, cluster, group, group_cluster } = opened;
         group_cluster.iter().for_each(|cluster| cluster.start(io));
         group.iter().for_each(|group| group.start(io));
-        io.watch(SIGNALS_TOKEN, signals.fd());
+        io.watch(Token::Signals, signals.fd());
         let mut primary = PrimarySide::new(&config, shared.replication.initial_id.clone());
         primary.machine.set_counts_unverified(config.repl_count_unverified);
         let applier = Applier::new(commands.clone(), shared.shards.initial_slots.copy());
@@ -281,15 +299,17 @@ impl Service for ControlExecutor {
         } else {
             Some(event)
         };
-        match event {
-            Some(Event::Readable { token: REPLICA_SPOOLS_TOKEN }) => self.on_replica_spools(io),
-            Some(Event::Readable { token: PRIMARY_SPOOLS_TOKEN }) => {
+        let Some(Event::Readable { token }) = event else { return };
+        match Token::from(token) {
+            Token::ReplicaSpools => self.on_replica_spools(io),
+            Token::PrimarySpools => {
                 for event in self.primary.spool_events() {
                     self.drive_primary(io, event);
                 }
             }
-            Some(Event::Readable { token: FILE_THREADS_TOKEN }) => self.on_file_completions(io),
-            Some(Event::Readable { token: SIGNALS_TOKEN }) => self.signalled = true,
+            Token::FileThreads => self.on_file_completions(io),
+            Token::Signals => self.signalled = true,
+            // The parts above have taken their own tokens.
             _ => {}
         }
     }

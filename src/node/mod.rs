@@ -392,7 +392,7 @@ fn start_http(config: &Arc<Config>) -> Result<Option<Arc<InProcess>>, String> {
         return Ok(None);
     }
     let failed = |error| format!("Failed to serve 'metrics-port': {error}");
-    let sockets = listeners::open_single(config, config.metrics_port, listeners::LISTENER_TCP)?;
+    let sockets = listeners::open_single(config, config.metrics_port, listeners::Listener::Tcp)?;
     let in_process = Arc::new(InProcess::new(config.clone()).map_err(failed)?);
     http::start(sockets.into_iter().map(|(_, fd)| fd), &in_process).map_err(failed)?;
     info!("Serving metrics over {} on port {}", if config.metrics_tls { "HTTPS" } else { "HTTP" }, config.metrics_port);

@@ -25,17 +25,22 @@ use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::group::{GroupState, GroupStatus};
-use crate::runtime::{self, Event, ExecutorId, Io, Service};
+use crate::runtime::{self, Event, ExecutorId, Io, Service, tokens};
 use crate::shard::GroupPorts;
 use crate::shard::listeners::{self, Listeners};
 use limits::{MIN_SWEEP_INTERVAL, SWEEP_INTERVAL};
 use primary::PrimaryPort;
 use sentinel::SentinelPort;
 
-const SENTINEL_LISTENER: u32 = 0;
-const PRIMARY_LISTENER: u32 = 1;
-const NEWS_TOKEN: u32 = 0;
-const DNS_RESOLVED_TOKEN: u32 = 1;
+tokens! {
+    /// The descriptors that the ports' executor listens on or watches.
+    enum Token {
+        SentinelListener,
+        PrimaryListener,
+        News,
+        Resolver,
+    }
+}
 
 type PortIo = Io<()>;
 
@@ -57,8 +62,8 @@ impl OpenPorts {
         }
         let mut listeners = Listeners::new();
         let ports = [
-            ("group-sentinel-port", sentinel_port, SENTINEL_LISTENER),
-            ("group-primary-port", config.group_primary_port, PRIMARY_LISTENER),
+            ("group-sentinel-port", sentinel_port, Token::SentinelListener),
+            ("group-primary-port", config.group_primary_port, Token::PrimaryListener),
         ];
         for (directive, port, token) in ports.into_iter().filter(|(_, port, _)| *port != 0) {
             let opened = listeners::open_single(config, port, token);
@@ -80,7 +85,7 @@ impl OpenPorts {
         let OpenPorts { listeners, exchange } = self;
         let make = move |io: &mut PortIo| {
             listeners.into_iter().for_each(|(token, fd)| io.listen(token, fd));
-            io.watch(NEWS_TOKEN, exchange.news_signal().fd());
+            io.watch(Token::News, exchange.news_signal().fd());
             Ports::new(exchange, config, commands)
         };
         runtime::start_alone("basalt-ports", make)
@@ -187,13 +192,15 @@ impl Service for Ports {
 
     fn on_event(&mut self, io: &mut PortIo, event: Event<'_>) {
         match event {
-            Event::Readable { token: NEWS_TOKEN } => {
+            _ if event.is_readable(Token::News) => {
                 self.env.exchange.news_signal().take();
                 // More news may have come since the tick began.
                 io.tick_again();
             }
             Event::Accepted { .. } if self.exit.is_some() => {}
-            Event::Accepted { listener: SENTINEL_LISTENER, fd } => self.sentinel.accept(io, &self.env, fd),
+            Event::Accepted { listener, fd } if Token::from(listener) == Token::SentinelListener => {
+                self.sentinel.accept(io, &self.env, fd)
+            }
             Event::Accepted { fd, .. } => self.primary.accept(io, &mut self.env, fd),
             Event::AcceptFailed { error, .. } => {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");

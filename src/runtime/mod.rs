@@ -45,6 +45,7 @@ pub(crate) mod testing;
 mod threads;
 #[expect(unsafe_code)]
 pub(crate) mod time_slice;
+mod tokens;
 mod transport;
 mod worker;
 
@@ -62,6 +63,7 @@ pub use start::{
 };
 pub use threads::bind_to;
 pub(crate) use threads::{set_affinity, spawn_helper};
+pub(crate) use tokens::tokens;
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;
 

@@ -23,15 +23,22 @@ use crate::net::{Links, Resolver, Target, resolver};
 use crate::observe::daemon::{Signals, with_default_signals};
 use crate::resp::reply::{self, MAX_REPLY_BYTES};
 use crate::resp::{Out, OwnedArgs, Proto, Writer};
-use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId};
+use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId, tokens};
 use crate::shard::control::ControlRequest;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 use crate::types::byte_text;
 
-const SIGNALS_TOKEN: u32 = 0;
-const LINKS_TOKEN: u32 = 1;
-const RESOLVER_TOKEN: u32 = 2;
+tokens! {
+    /// The descriptors that Sentinel's executor watches.
+    enum Token {
+        Signals,
+        /// Names that links connect to.
+        LinkResolver,
+        /// Names that the state machine has asked for.
+        Resolver,
+    }
+}
 
 /// Maximum unsent bytes for an instance that is not reading. Beyond this, the link is closed.
 const MAX_UNSENT_BYTES: usize = 256 * 1024;
@@ -169,14 +176,14 @@ impl Watcher {
         config: Arc<Config>,
         signals: Signals,
     ) -> Watcher {
-        io.watch(SIGNALS_TOKEN, signals.fd());
+        io.watch(Token::Signals, signals.fd());
         Watcher {
             machine,
             store,
             config,
             started: Instant::now(),
             alarm_ms: 0,
-            links: Links::new(LINKS_TOKEN),
+            links: Links::new(Token::LinkResolver),
             resolver: None,
             sockets: HashMap::new(),
             connections: HashMap::new(),
@@ -281,16 +288,18 @@ impl Watcher {
 
     fn on_socket_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
-            SocketEvent::Readable { token: SIGNALS_TOKEN } => self.handle_signals(io),
-            SocketEvent::Readable { token: RESOLVER_TOKEN } => self.on_resolved(io),
+            SocketEvent::Readable { token } => match Token::from(token) {
+                Token::Signals => self.handle_signals(io),
+                Token::Resolver => self.on_resolved(io),
+                Token::LinkResolver => {}
+            },
             SocketEvent::Connected { socket, error: None } => self.on_connected(io, socket),
             SocketEvent::Connected { socket, error: Some(error) } | SocketEvent::SendFailed { socket, error } => {
                 self.on_lost(io, socket, Some(&error));
             }
             SocketEvent::Ended { socket, error } => self.on_lost(io, socket, error.as_ref()),
             SocketEvent::Received { socket, data } => self.on_received(io, socket, data),
-            SocketEvent::Readable { .. }
-            | SocketEvent::ReceivedInto { .. }
+            SocketEvent::ReceivedInto { .. }
             | SocketEvent::Stopped { .. }
             | SocketEvent::SentPart { .. }
             | SocketEvent::Sent { .. }
@@ -349,7 +358,7 @@ impl Watcher {
         if self.resolver.is_none() {
             match Resolver::new(resolver::resolve_with_system) {
                 Ok(resolver) => {
-                    io.watch(RESOLVER_TOKEN, resolver.fd());
+                    io.watch(Token::Resolver, resolver.fd());
                     self.resolver = Some(resolver);
                 }
                 Err(error) => return warn!("The host name {name} cannot be resolved: {error}"),

@@ -76,7 +76,7 @@ pub(crate) use sequenced::{FailedCommand, KeyFinder, Step, StepKind, Stretch, Wa
 pub(crate) use server::{NO_PASSWORD, NOT_THE_PRIMARY, WRONGPASS, is_allowed_in_subscriber_mode};
 pub(crate) use shared::Shared;
 
-use self::clients::{group_ports, in_process, output};
+use self::clients::{in_process, output};
 use self::limits::IDLE_POLLS;
 use self::mesh::{backpressure, slow_shards};
 use self::pipeline::admission::Gates;
@@ -86,13 +86,28 @@ use crate::base::write_waits::WaitReason;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::net::tls;
-use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId};
+use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId, tokens};
 use crate::session::client::{Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::slots::SlotMap;
 use crate::types::lazy_free;
 
 pub(crate) type ShardIo = Io<Message>;
+
+tokens! {
+    /// The descriptors that a shard watches. Its listeners are [`listeners::Listener`]s.
+    enum Token {
+        /// A connection from another thread of the node is waiting.
+        InProcess,
+        GroupPorts,
+        /// The SSD tier's threads have finished a job.
+        Tier,
+        /// A name lookup for MIGRATE has finished.
+        MigrateResolver,
+        /// A name lookup for the link of a forwarded client has finished.
+        PrimaryResolver,
+    }
+}
 
 pub(crate) struct Shard {
     pub env: Env,
@@ -196,21 +211,24 @@ impl Service for Shard {
             }
             Event::Ended { socket, error: Some(error) } if tls::is_failure(&error) => self.fail_tls(io, socket, error),
             Event::Ended { socket, error: Some(_) } | Event::SendFailed { socket, .. } => self.on_broken(io, socket),
-            Event::Accepted { listener, fd } => self.accept(io, Arrival::accepted(fd, listener)),
+            Event::Accepted { listener, fd } => self.accept(io, Arrival::accepted(fd, listener.into())),
             Event::AcceptFailed { error, .. } => {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
             }
             Event::Connected { socket, .. } => self.on_handshake_done(io, socket),
-            Event::Readable { token: in_process::SIGNAL_TOKEN } => {
-                let users = &self.access.users;
-                let counters = &mut self.metrics.stats.counters;
-                for arrival in in_process::accept(&self.env, users, counters, io) {
-                    self.on_arrival(io, arrival);
+            Event::Readable { token } => match Token::from(token) {
+                Token::InProcess => {
+                    let users = &self.access.users;
+                    let counters = &mut self.metrics.stats.counters;
+                    for arrival in in_process::accept(&self.env, users, counters, io) {
+                        self.on_arrival(io, arrival);
+                    }
                 }
-            }
-            Event::Readable { token: group_ports::SIGNAL_TOKEN } => self.on_group_ports_signal(io),
-            Event::Readable { token: data::tier::SIGNAL_TOKEN } => self.data.on_tier_signal(),
-            Event::Readable { .. } => self.migrate_pool.on_event(io, event),
+                Token::GroupPorts => self.on_group_ports_signal(io),
+                Token::Tier => self.data.on_tier_signal(),
+                Token::MigrateResolver => self.migrate_pool.on_event(io, event),
+                Token::PrimaryResolver => self.on_client_link_event(io, event),
+            },
         }
     }
 

@@ -14,14 +14,11 @@ use tracing::{debug, warn};
 
 use crate::cluster::{Event, LinkId, LossReason};
 use crate::config::Config;
+use crate::control::Token;
 use crate::net::{Links, Target};
 use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::shard::ShardIo;
 use crate::shard::listeners::{self, Listeners};
-
-const LISTENER_TOKEN: u32 = 0;
-/// Token of the descriptor that signals finished DNS lookups.
-const DNS_RESOLVED_TOKEN: u32 = 19;
 
 /// The maximum number of links: two for each of 2000 nodes, plus a reserve. Further connections are closed immediately.
 pub const MAX_LINKS: usize = 4096;
@@ -78,8 +75,8 @@ impl Bus {
         let port = port(config)?;
         Ok(Bus {
             port,
-            listeners: listeners::open_single(config, port, LISTENER_TOKEN)?,
-            links: Links::new(DNS_RESOLVED_TOKEN),
+            listeners: listeners::open_single(config, port, Token::BusListener)?,
+            links: Links::new(Token::BusResolver),
             sockets: HashMap::new(),
             ids: HashMap::new(),
             handshakes: HashMap::new(),
@@ -136,9 +133,9 @@ impl Bus {
     pub(super) fn owns(&self, event: &SocketEvent<'_>) -> bool {
         match event {
             SocketEvent::Accepted { listener, .. } | SocketEvent::AcceptFailed { listener, .. } => {
-                *listener == LISTENER_TOKEN
+                Token::from(*listener) == Token::BusListener
             }
-            SocketEvent::Readable { token } => *token == DNS_RESOLVED_TOKEN,
+            SocketEvent::Readable { token } => Token::from(*token) == Token::BusResolver,
             event => event.socket().is_some_and(|socket| self.ids.contains_key(&socket)),
         }
     }

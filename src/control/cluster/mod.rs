@@ -29,6 +29,7 @@ use crate::base::random::random_u64;
 use crate::cluster::{Action, Cluster, Event, ReplicationState, Request};
 use crate::commands::Error;
 use crate::config::{self, Config, PrimaryAddress};
+use crate::control::Token;
 use crate::observe::replication::{Status, SyncRefusal};
 use crate::resp::Out;
 use crate::runtime::Event as SocketEvent;
@@ -44,9 +45,6 @@ pub use bus::MAX_LINKS as MAX_BUS_LINKS;
 pub(crate) use groups::GroupClusterSide;
 pub(crate) use migration::Migrations;
 use nodes_file::NodesFile;
-
-/// Token of the descriptor that signals a finished write of `nodes.conf`.
-const NODES_FILE_SAVED_TOKEN: u32 = 20;
 
 /// How long bus messages wait for the disk or a role change. A longer silence could make other nodes suspect this one.
 const MAX_BUS_DELAY_MS: u64 = 100;
@@ -213,7 +211,7 @@ impl ClusterSide {
         }
         if let Some((_, used)) = self.loading.take_if(|(shards, _)| *shards == 0) {
             self.send_event(Event::Loaded(&used));
-            self.file.watch(io, NODES_FILE_SAVED_TOKEN);
+            self.file.watch(io);
             self.bus.listen(io);
         }
     }
@@ -343,7 +341,7 @@ impl ClusterSide {
 
     /// Handles the cluster's socket events, and returns all others.
     pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
-        if let SocketEvent::Readable { token: NODES_FILE_SAVED_TOKEN } = event {
+        if event.is_readable(Token::NodesFileSaved) {
             self.on_saved();
         } else if !self.bus.owns(&event) {
             return Some(event);

@@ -14,6 +14,7 @@ use std::{fs, io};
 use tracing::{info, warn};
 
 use crate::config;
+use crate::control::Token;
 use crate::persistence::Lock;
 use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
@@ -67,9 +68,9 @@ impl NodesFile {
         ))
     }
 
-    /// Registers `token` for the event that signals a finished write.
-    pub(super) fn watch(&self, io: &mut ShardIo, token: u32) {
-        io.watch(token, self.signal.fd());
+    /// Makes each finished write raise [`Token::NodesFileSaved`].
+    pub(super) fn watch(&self, io: &mut ShardIo) {
+        io.watch(Token::NodesFileSaved, self.signal.fd());
     }
 
     pub(super) fn mark_stale(&mut self) {

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::acl::member::{accepts_reply, greeting};
 use crate::config::{Config, PrimaryAddress};
+use crate::control::Token;
 use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
 use crate::group::catalog::Note;
 use crate::group::{Group, Message};
@@ -22,8 +23,6 @@ use crate::net::{Links, Target};
 use crate::runtime::{Event, SocketId};
 use crate::shard::{Handover, ShardIo};
 
-/// The token of the descriptor that signals resolved host names.
-const DNS_RESOLVED_TOKEN: u32 = 26;
 /// The longest line, and the most unsent bytes. A beacon of seven members with the longest names takes 4 KiB.
 pub const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// The most links from other nodes. A further one displaces the one that has been silent longest.
@@ -110,7 +109,7 @@ fn count_reply(replies: &mut usize, line: &str) -> Result<bool, String> {
 
 impl MemberLinks {
     pub(super) fn new() -> MemberLinks {
-        let links = Links::new(DNS_RESOLVED_TOKEN);
+        let links = Links::new(Token::GroupResolver);
         MemberLinks {
             links,
             outgoing: BTreeMap::new(),
@@ -123,8 +122,7 @@ impl MemberLinks {
 
     #[inline]
     pub(super) fn owns(&self, event: &Event<'_>) -> bool {
-        matches!(event, Event::Readable { token: DNS_RESOLVED_TOKEN })
-            || event.socket().is_some_and(|socket| self.input.contains_key(&socket))
+        event.is_readable(Token::GroupResolver) || event.socket().is_some_and(|socket| self.input.contains_key(&socket))
     }
 
     /// Dials the addresses that `machine` wants a link to, and ends the links that it does not want or that do not

@@ -38,6 +38,7 @@ use crate::base::random::random_u64;
 use crate::cluster::groups::GroupCluster;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
+use crate::control::Token;
 use crate::group::{Access, Group, Settings, digest_directives};
 use crate::observe::group::GroupStatus;
 use crate::runtime::Event;
@@ -62,8 +63,6 @@ pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
 pub use data_files::MAX_KEPT_COPIES;
 pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
 
-/// The token of the descriptor that signals a finished write of the state file.
-const STATE_SAVED_TOKEN: u32 = 25;
 /// How long a problem must last before it is logged. Most pass within an election.
 const PROBLEM_LOG_DELAY_MS: u64 = 1000;
 
@@ -166,7 +165,7 @@ impl GroupSide {
     }
 
     pub(super) fn start(&self, io: &mut ShardIo) {
-        self.file.watch(io, STATE_SAVED_TOKEN);
+        self.file.watch(io);
         self.ports.iter().for_each(|ports| ports.watch(io));
         self.catalog.start(io);
     }
@@ -216,13 +215,13 @@ impl GroupSide {
     pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
         if self.links.owns(&event) {
             self.needs_step |= self.links.on_event(io, &mut self.machine, event, clock::lease_ms());
-        } else if matches!(event, Event::Readable { token: STATE_SAVED_TOKEN }) {
+        } else if event.is_readable(Token::GroupStateSaved) {
             self.file.take_result().into_iter().for_each(|result| self.machine.on_saved(result));
             self.needs_step = true;
-        } else if matches!(event, Event::Readable { token: catalog::SAVED_TOKEN }) {
+        } else if event.is_readable(Token::CatalogSaved) {
             self.catalog.on_saved();
             self.needs_step = true;
-        } else if matches!(event, Event::Readable { token: ports::REQUEST_TOKEN }) {
+        } else if event.is_readable(Token::HandOverRequested) {
             self.ports.iter_mut().for_each(|ports| ports.on_request(&mut self.machine));
             self.needs_step = true;
         } else {

@@ -2,13 +2,11 @@
 
 use std::sync::{Arc, mpsc};
 
+use crate::control::Token;
 use crate::group::Group;
 use crate::observe::group::GroupStatus;
 use crate::shard::limits::RELAY_EXIT_GRACE;
 use crate::shard::{GroupPorts, ShardIo};
-
-/// The token of the descriptor that signals SENTINEL FAILOVER.
-pub(super) const REQUEST_TOKEN: u32 = 27;
 
 pub(super) struct PortFeed {
     ports: Arc<GroupPorts>,
@@ -24,7 +22,7 @@ impl PortFeed {
     }
 
     pub(super) fn watch(&self, io: &mut ShardIo) {
-        io.watch(REQUEST_TOKEN, self.ports.control_fd());
+        io.watch(Token::HandOverRequested, self.ports.control_fd());
     }
 
     pub(super) fn on_request(&mut self, machine: &mut Group) {

@@ -17,6 +17,7 @@ use tracing::warn;
 use super::data_files::{DataFiles, find_damage};
 use crate::base::random::random_u64;
 use crate::config::{self, Config};
+use crate::control::Token;
 use crate::control::persistence::startup;
 use crate::group::{Bounds, CommitMark, Saved, Settings, Start, StateMark};
 use crate::observe::daemon::Signals;
@@ -91,9 +92,9 @@ impl StateFile {
         Ok((StateFile { signal, writer, _lock: lock }, start.saved, committed))
     }
 
-    /// Registers `token` for the event that signals a finished write.
-    pub(super) fn watch(&self, io: &mut ShardIo, token: u32) {
-        io.watch(token, self.signal.fd());
+    /// Makes each finished write raise [`Token::GroupStateSaved`].
+    pub(super) fn watch(&self, io: &mut ShardIo) {
+        io.watch(Token::GroupStateSaved, self.signal.fd());
     }
 
     pub(super) fn write(&self, saved: &Saved) {

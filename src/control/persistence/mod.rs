@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use super::{Env, order_all};
 use crate::config::Config;
+use crate::control::Token;
 use crate::observe::persistence::{AofStatus, PersistenceStatus};
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::Names;
@@ -51,9 +52,6 @@ pub(super) use saving::Failure;
 pub(crate) use saving::Saved;
 use saving::Saving;
 pub(crate) use startup::{StartupFiles, find};
-
-/// The token of the descriptor that signals completions from the file threads.
-pub(crate) const FILE_THREADS_TOKEN: u32 = 18;
 
 /// What a snapshot is saved for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +120,7 @@ impl Files {
             return Ok(signal.clone());
         }
         let signal = Arc::new(Signal::new()?);
-        io.watch(FILE_THREADS_TOKEN, signal.fd());
+        io.watch(Token::FileThreads, signal.fd());
         Ok(self.signal.insert(signal).clone())
     }
 

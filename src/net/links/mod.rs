@@ -83,9 +83,9 @@ pub(crate) struct Links {
 impl Links {
     /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
     /// [watches](Io::watch).
-    pub(crate) fn new(token: u32) -> Links {
+    pub(crate) fn new(token: impl Into<u32>) -> Links {
         Links {
-            token,
+            token: token.into(),
             links: Map::default(),
             lookup: resolver::resolve_with_system,
             uses_last_answers: true,
@@ -94,7 +94,7 @@ impl Links {
     }
 
     /// Creates links that always wait for the name service, for requests that must not reach a name's former address.
-    pub(crate) fn without_last_answers(token: u32) -> Links {
+    pub(crate) fn without_last_answers(token: impl Into<u32>) -> Links {
         Links { uses_last_answers: false, ..Links::new(token) }
     }
 
@@ -192,7 +192,7 @@ impl Links {
     /// Consumes the events that `Links` handles completely, such as resolver answers. Returns all other events for the
     /// caller to handle.
     pub(crate) fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
-        if matches!(event, Event::Readable { token } if token == self.token) {
+        if event.is_readable(self.token) {
             self.on_resolver_answers(io);
             return None;
         }

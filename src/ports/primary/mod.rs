@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::limits::{HALF_CLOSED_WAIT, MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
-use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
+use super::{Env, PortIo, Token};
 use crate::acl::member::{accepts_reply, greeting};
 use crate::base::shrinking::Map;
 use crate::config::PrimaryAddress;
@@ -89,7 +89,7 @@ impl PrimaryPort {
             gateways: Vec::new(),
             waiting: Vec::new(),
             next_retry: Instant::now(),
-            links: Links::new(DNS_RESOLVED_TOKEN),
+            links: Links::new(Token::Resolver),
             attempts: Map::default(),
             relays: Relays::default(),
             warned: None,

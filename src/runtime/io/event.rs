@@ -74,6 +74,11 @@ pub enum Event<'a> {
 }
 
 impl Event<'_> {
+    /// Returns whether this event reports the descriptor that is watched with `token`.
+    pub(crate) fn is_readable(&self, token: impl Into<u32>) -> bool {
+        matches!(self, Event::Readable { token: reported } if *reported == token.into())
+    }
+
     /// Returns the socket that this event concerns, if any.
     pub fn socket(&self) -> Option<SocketId> {
         match self {

@@ -223,8 +223,8 @@ impl<M> Io<M> {
 
     /// Reports [`Event::Readable`] with `token` each time `fd` becomes readable. The caller keeps ownership and must
     /// keep `fd` open.
-    pub fn watch(&mut self, token: u32, fd: RawFd) {
-        ask!(&mut self.kernel, driver => driver.watch(token, fd));
+    pub fn watch(&mut self, token: impl Into<u32>, fd: RawFd) {
+        ask!(&mut self.kernel, driver => driver.watch(token.into(), fd));
     }
 
     /// Starts reads of the SSD tier. Call this at the end of every tick, with the time of its start.

@@ -4,10 +4,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use super::listeners::{
-    self, LISTENER_FORWARDED, LISTENER_IN_PROCESS, LISTENER_PRIMARY, LISTENER_RESERVE, LISTENER_RESERVE_TLS,
-    LISTENER_SHARD, LISTENER_UNIX,
-};
+use super::listeners::{self, Listener};
 use super::reserve;
 use super::tls::begin_handshake;
 use crate::acl::Users;
@@ -27,7 +24,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
     let Arrival { fd, ends, listener, via } = arrival;
     let is_plain = !listeners::uses_tls(listener, &env.config);
     // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
-    let target = if listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
+    let target = if listener == Listener::Shard { env.id } else { shard_with_fewest_clients(env) };
     if !env.shared.try_add_client(target, env.config.maxclients as usize) {
         if !is_refused_by_protected_mode(&env.config, users, &ends)
             && let Some(listener) = reserve::admit(env, listener)
@@ -108,9 +105,10 @@ impl Shard {
             return;
         }
         let of_slow = self.env.slow_shards().filter_map(|(shard, _)| self.env.shared.of(shard).listeners.get());
-        let waiting: Vec<_> = of_slow.flat_map(|listeners| listeners.accept(|token| token != LISTENER_SHARD)).collect();
+        let is_shared = |token| Listener::from(token) != Listener::Shard;
+        let waiting: Vec<_> = of_slow.flat_map(|listeners| listeners.accept(is_shared)).collect();
         for (listener, fd) in waiting {
-            self.accept(io, Arrival::accepted(fd, listener));
+            self.accept(io, Arrival::accepted(fd, listener.into()));
         }
     }
 
@@ -118,18 +116,18 @@ impl Shard {
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener, via } = arrival;
         // A client of the primary port must not stay on a member that has lost the role while it was on its way.
-        let needs_primary = matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED);
+        let needs_primary = matches!(listener, Listener::Primary | Listener::Forwarded);
         if needs_primary && !self.failover.is_gateway(&self.env) {
             return self.env.shared.remove_client(self.env.id);
         }
-        let is_reserved = matches!(listener, LISTENER_RESERVE | LISTENER_RESERVE_TLS);
+        let is_reserved = matches!(listener, Listener::Reserve | Listener::ReserveTls);
         self.metrics.stats.counters.connections_received += u64::from(!is_reserved);
         let socket = io.attach(fd.into());
         let id = self.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
-        let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
+        let unix_path = (listener == Listener::Unix).then(|| self.env.config.unixsocket.display().to_string());
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
         let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
-        client.identity.path = if listener == LISTENER_FORWARDED { Path::Relayed } else { Path::Direct };
+        client.identity.path = if listener == Listener::Forwarded { Path::Relayed } else { Path::Direct };
         client.identity.via = via;
         let purpose = if needs_primary {
             Purpose::Primary
@@ -137,7 +135,7 @@ impl Shard {
             self.failover.purpose_of_new_client(&self.env, &self.replication)
         };
         self.failover.set_purpose(&self.env, &mut client, purpose);
-        client.placement.pinned.set(is_reserved || matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
+        client.placement.pinned.set(is_reserved || matches!(listener, Listener::Shard | Listener::InProcess));
         self.client_memory.admit(&mut client);
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if !listeners::uses_tls(listener, &self.env.config) {

@@ -11,16 +11,14 @@ use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
-use super::listeners::LISTENER_PRIMARY;
+use super::listeners::Listener;
 use crate::acl::{Change, Denial, User};
 use crate::config::Config;
 use crate::net;
 use crate::observe::group::GroupStatus;
 use crate::runtime::Signal;
-use crate::shard::{Arrival, Env, Shard, ShardIo};
+use crate::shard::{Arrival, Env, Shard, ShardIo, Token};
 
-/// The event token of the signal that wakes the first shard.
-pub(in crate::shard) const SIGNAL_TOKEN: u32 = 2;
 /// The most connections, and the most denials, that wait for the first shard.
 const MAX_WAITING: usize = 1024;
 
@@ -115,7 +113,7 @@ impl GroupPorts {
 
     /// Makes the shard that owns `io` take the connections and denials.
     pub(crate) fn listen(&self, io: &mut ShardIo) {
-        io.watch(SIGNAL_TOKEN, self.to_shard.fd());
+        io.watch(Token::GroupPorts, self.to_shard.fd());
     }
 
     // For the ports' thread
@@ -190,7 +188,7 @@ impl Shard {
         for fd in connections {
             // The ports' listeners do not follow a change of `tcp-keepalive`.
             net::prepare_tcp(&fd, self.env.config.keepalive());
-            self.accept(io, Arrival::accepted(fd, LISTENER_PRIMARY));
+            self.accept(io, Arrival::accepted(fd, Listener::Primary));
         }
         for (denial, client) in denials {
             self.authorizer().deny_outside(denial, client);

@@ -4,7 +4,7 @@
 //! A connection is handed over once nothing is in flight: all its replies are sent and its receive has ended. Any input
 //! after the PSYNC is passed along. `ClientTable::hand_over` starts the handover.
 
-use super::listeners::LISTENER_FORWARDED;
+use super::listeners::Listener;
 use crate::commands::{Handler, Server};
 use crate::net::Endpoints;
 use crate::runtime::CONTROL;
@@ -29,7 +29,7 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) -> Opt
         let ends = Endpoints { peer: Some(peer), ..client.identity.ends };
         let is_confirmed = input.is_empty() && connection.send_now(b"+OK\r\n");
         let via = client.identity.via;
-        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: LISTENER_FORWARDED, via });
+        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: Listener::Forwarded, via });
     }
     let handover = Handover {
         peer: match handler {

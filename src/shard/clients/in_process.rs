@@ -15,11 +15,9 @@ use crate::config::Config;
 use crate::net::Endpoints;
 use crate::observe::stats::Counters;
 use crate::runtime::Signal;
-use crate::shard::listeners::LISTENER_IN_PROCESS;
-use crate::shard::{Arrival, Env, ShardIo};
+use crate::shard::listeners::Listener;
+use crate::shard::{Arrival, Env, ShardIo, Token};
 
-/// The event token of the signal that wakes the first shard when an in-process connection is waiting.
-pub(crate) const SIGNAL_TOKEN: u32 = 1;
 /// Maximum number of connections waiting for the first shard. Further ones are refused.
 const MAX_WAITING: usize = 32;
 
@@ -56,7 +54,7 @@ impl InProcess {
         if state.waiting.len() >= MAX_WAITING {
             return Err(io::Error::other("the first shard does not accept connections"));
         }
-        state.waiting.push((Arrival { fd: other.into(), ends, listener: LISTENER_IN_PROCESS, via: None }, open_node));
+        state.waiting.push((Arrival { fd: other.into(), ends, listener: Listener::InProcess, via: None }, open_node));
         drop(state);
         self.signal.raise();
         Ok(own)
@@ -73,7 +71,7 @@ impl InProcess {
 
     /// Makes the shard that owns `io` accept in-process connections.
     pub(crate) fn listen(&self, io: &mut ShardIo) {
-        io.watch(SIGNAL_TOKEN, self.signal.fd());
+        io.watch(Token::InProcess, self.signal.fd());
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -18,34 +18,40 @@ use tracing::warn;
 use crate::base::sys;
 use crate::config::Config;
 use crate::net::{self, ListenError, OwnListener};
+use crate::runtime::tokens;
 use crate::shard::ShardIo;
 
-/// Tokens that identify the kinds of listeners.
-pub(crate) const LISTENER_TCP: u32 = 0;
-pub(crate) const LISTENER_UNIX: u32 = 1;
-/// A shard's own port (`core-endpoints`).
-pub(crate) const LISTENER_SHARD: u32 = 2;
-pub(crate) const LISTENER_TLS: u32 = 3;
-/// Pseudo-listener for in-process connections (`in_process.rs`).
-pub(crate) const LISTENER_IN_PROCESS: u32 = 4;
-/// Pseudo-listeners for the clients of `group-primary-port`: on this member, and on another member.
-pub(crate) const LISTENER_PRIMARY: u32 = 5;
-pub(crate) const LISTENER_FORWARDED: u32 = 6;
-/// Pseudo-listeners for connections beyond `maxclients` (`reserve.rs`).
-pub(crate) const LISTENER_RESERVE: u32 = 7;
-pub(crate) const LISTENER_RESERVE_TLS: u32 = 8;
+tokens! {
+    /// The way in which a connection reaches a shard. Only the first four are sockets.
+    pub(crate) enum Listener {
+        Tcp,
+        Unix,
+        /// A shard's own port (`core-endpoints`).
+        Shard,
+        Tls,
+        /// From another thread of the node (`in_process.rs`).
+        InProcess,
+        /// From `group-primary-port` of this member.
+        Primary,
+        /// From `group-primary-port` of another member.
+        Forwarded,
+        /// Beyond `maxclients` (`reserve.rs`).
+        Reserve,
+        ReserveTls,
+    }
+}
 
 /// How long start-up waits for a previous process to release an address.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The listening sockets of one shard, each with the `LISTENER_*` token for its kind.
+/// The listening sockets of one executor, each with its token.
 pub(crate) type Listeners = Vec<(u32, OwnedFd)>;
 
 /// The TCP listeners of a configuration.
 pub(crate) struct NewListeners {
     /// The newly opened listeners, by shard.
     pub opened: Vec<Listeners>,
-    /// All configured addresses, each with the `LISTENER_*` token for its kind.
+    /// All configured addresses, each with its token.
     pub wanted: Vec<(u32, SocketAddr)>,
 }
 
@@ -72,7 +78,7 @@ pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, Str
         let fd =
             net::listen_unix(Path::new(&config.unixsocket), config.unixsocketperm, unix_socket_group(config)?, backlog)
                 .map_err(|error| error.to_string())?;
-        listeners[0].push((LISTENER_UNIX, fd));
+        listeners[0].push((Listener::Unix.into(), fd));
     }
     if listeners.iter().all(Vec::is_empty) {
         return Err("Configured to not listen anywhere, exiting.".into());
@@ -81,10 +87,10 @@ pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, Str
 }
 
 /// Opens listeners on `port` at every `bind` address, for use by a single executor.
-pub(crate) fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
+pub(crate) fn open_single(config: &Config, port: u16, token: impl Into<u32>) -> Result<Listeners, String> {
     let nothing = [Vec::new()];
     let mut opening = ListenerOpener::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
-    match opening.open_port(config, port, 0..1, token) {
+    match opening.open_port(config, port, 0..1, token.into()) {
         Ok(1..) => Ok(opening.new.opened.swap_remove(0)),
         Ok(0) => Err(format!("'bind' names no address of this host. Failed listening on port {port}, aborting.")),
         Err(error) => Err(format!("{error}. Failed listening on port {port}, aborting.")),
@@ -96,11 +102,11 @@ pub(crate) fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result
     let nothing = [Vec::new()];
     shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
         let mut opening = ListenerOpener::new(config, &nothing, Duration::ZERO);
-        opening.open_port(config, shard_port(config, shard)?, 0..1, LISTENER_SHARD).map(drop)
+        opening.open_port(config, shard_port(config, shard)?, 0..1, Listener::Shard.into()).map(drop)
     })
 }
 
-/// Returns a shard's TCP listeners, each with the `LISTENER_*` token for its kind.
+/// Returns a shard's TCP listeners, each with its token.
 pub(crate) fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
     let mut held = Vec::new();
     for (token, fd) in io.listeners() {
@@ -121,17 +127,17 @@ pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Resul
 
 /// Applies `tcp-keepalive` to a shard's listeners. Their connections inherit it, which saves five system calls each.
 pub(crate) fn configure(io: &ShardIo, config: &Config) {
-    for (_, fd) in io.listeners().filter(|(token, _)| *token != LISTENER_UNIX) {
+    for (_, fd) in io.listeners().filter(|(token, _)| Listener::from(*token) != Listener::Unix) {
         net::prepare_tcp(&fd, config.keepalive());
     }
 }
 
-/// Whether connections to this kind of listener (a `LISTENER_*` token) begin with a TLS handshake.
-pub(crate) fn uses_tls(listener: u32, config: &Config) -> bool {
+/// Whether connections to this kind of listener begin with a TLS handshake.
+pub(crate) fn uses_tls(listener: Listener, config: &Config) -> bool {
     match listener {
-        LISTENER_SHARD => config.has_tls_core_endpoints(),
-        LISTENER_PRIMARY | LISTENER_FORWARDED => config.replication_tls().is_some(),
-        _ => matches!(listener, LISTENER_TLS | LISTENER_RESERVE_TLS),
+        Listener::Shard => config.has_tls_core_endpoints(),
+        Listener::Primary | Listener::Forwarded => config.replication_tls().is_some(),
+        _ => matches!(listener, Listener::Tls | Listener::ReserveTls),
     }
 }
 
@@ -147,14 +153,14 @@ pub(crate) fn replace_listeners(io: &mut ShardIo, opened: Listeners, wanted: &[(
 fn open_tcp(config: &Config, held: &[Vec<(u32, OwnListener)>], free_within: Duration) -> Result<NewListeners, String> {
     let shards = held.len();
     let mut opening = ListenerOpener::new(config, held, free_within);
-    for (port, token) in [(config.port, LISTENER_TCP), (config.tls_port, LISTENER_TLS)] {
-        if port != 0 && !config.bind.is_empty() && opening.open_port(config, port, 0..shards, token)? == 0 {
+    for (port, token) in [(config.port, Listener::Tcp), (config.tls_port, Listener::Tls)] {
+        if port != 0 && !config.bind.is_empty() && opening.open_port(config, port, 0..shards, token.into())? == 0 {
             return Err("Failed listening on any address of 'bind', aborting.".into());
         }
     }
     if config.core_endpoints {
         for shard in 0..shards {
-            opening.open_port(config, shard_port(config, shard)?, shard..shard + 1, LISTENER_SHARD)?;
+            opening.open_port(config, shard_port(config, shard)?, shard..shard + 1, Listener::Shard.into())?;
         }
     }
     Ok(opening.new)

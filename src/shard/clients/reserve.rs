@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::listeners::{LISTENER_RESERVE, LISTENER_RESERVE_TLS, LISTENER_TCP, uses_tls};
+use super::listeners::{Listener, uses_tls};
 use crate::acl::member;
 use crate::commands::Error;
 use crate::observe::stats::ShardStats;
@@ -36,11 +36,11 @@ pub(in crate::shard) fn is_link_command(client: &Client, args: &Args<'_>) -> boo
 }
 
 /// Returns the pseudo-listener under which a connection travels to the first shard, if it may enter the reserve.
-pub(super) fn admit(env: &Env, listener: u32) -> Option<u32> {
+pub(super) fn admit(env: &Env, listener: Listener) -> Option<Listener> {
     let has_plain_links = env.config.group.is_some() && env.config.replication_tls().is_none();
     let reserved = match listener {
-        LISTENER_TCP if has_plain_links => LISTENER_RESERVE,
-        _ if uses_tls(listener, &env.config) => LISTENER_RESERVE_TLS,
+        Listener::Tcp if has_plain_links => Listener::Reserve,
+        _ if uses_tls(listener, &env.config) => Listener::ReserveTls,
         _ => return None,
     };
     let add = |count: usize| (count < RESERVED_CONNECTIONS).then_some(count + 1);

@@ -36,11 +36,10 @@ use crate::shard::pipeline::call::Call;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::role::Role;
 use crate::shard::transactions::Transactions;
-use crate::shard::{Env, Message, Shard, ShardIo};
+use crate::shard::{Env, Message, Shard, ShardIo, Token};
 use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
 
-pub(in crate::shard) const SIGNAL_TOKEN: u32 = 3;
 /// How often work that waits for the tier's writes looks again.
 pub(crate) const TIER_POLL: Duration = Duration::from_millis(1);
 /// Values are spilled above this percentage of `maxmemory`.
@@ -216,7 +215,7 @@ impl Data {
     pub(in crate::shard) fn start_tier(&mut self, io: &mut ShardIo) {
         let Some(tier) = tier::get() else { return };
         let signal = Signal::new().inspect_err(|error| warn!("A shard must poll the tier: {error}")).ok().map(Arc::new);
-        let raised = signal.clone().inspect(|signal| io.watch(SIGNAL_TOKEN, signal.fd()));
+        let raised = signal.clone().inspect(|signal| io.watch(Token::Tier, signal.fd()));
         let reader = Reader::new(Purpose::bytes_of, move || {
             if let Some(signal) = &raised {
                 signal.raise();

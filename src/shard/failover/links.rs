@@ -22,10 +22,7 @@ use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::session::upstream::{Link, Owed, Stage, UNEXPECTED_REPLY, Upstream};
 use crate::shard::push::tracking::{Invalidator, Tracking};
-use crate::shard::{Env, Shard, ShardIo};
-
-/// The event token of the DNS resolver's descriptor.
-const RESOLVER_TOKEN: u32 = 4;
+use crate::shard::{Env, Shard, ShardIo, Token};
 
 pub(crate) struct ClientLinks {
     net: Links,
@@ -37,15 +34,14 @@ pub(crate) struct ClientLinks {
 
 impl Default for ClientLinks {
     fn default() -> ClientLinks {
-        ClientLinks { net: Links::new(RESOLVER_TOKEN), clients: Map::default(), warned_ms: 0 }
+        ClientLinks { net: Links::new(Token::PrimaryResolver), clients: Map::default(), warned_ms: 0 }
     }
 }
 
 impl ClientLinks {
     #[inline]
     pub(crate) fn owns(&self, event: &Event<'_>) -> bool {
-        matches!(event, Event::Readable { token: RESOLVER_TOKEN })
-            || !self.clients.is_empty() && event.socket().is_some_and(|socket| self.clients.contains_key(&socket))
+        !self.clients.is_empty() && event.socket().is_some_and(|socket| self.clients.contains_key(&socket))
     }
 
     pub(super) fn check_timeouts(&mut self, io: &mut ShardIo) {

@@ -22,6 +22,7 @@ use crate::session::batch::Batch;
 use crate::shard::clients::credit::Need;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::ControlRequest;
+use crate::shard::listeners::Listener;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::acl::client_line;
 use crate::shard::push::pubsub::Publications;
@@ -220,14 +221,13 @@ pub(crate) struct Handover {
 pub(crate) struct Arrival {
     pub fd: OwnedFd,
     pub ends: Endpoints,
-    /// The token of the listener that accepted the connection.
-    pub listener: u32,
+    pub listener: Listener,
     /// The member of the group that relays the client.
     pub via: Option<NonZeroU64>,
 }
 
 impl Arrival {
-    pub(crate) fn accepted(fd: OwnedFd, listener: u32) -> Arrival {
+    pub(crate) fn accepted(fd: OwnedFd, listener: Listener) -> Arrival {
         Arrival { ends: net::endpoints(&fd), fd, listener, via: None }
     }
 }

@@ -24,6 +24,7 @@ use crate::base::transit::{self, Transit};
 use crate::cluster::Publication;
 use crate::cluster::groups::{GroupCluster, MAX_GROUPS, Message, SILENCE_MS};
 use crate::config::{Config, PrimaryAddress};
+use crate::control::Token;
 use crate::control::cluster::MAX_BUS_LINKS;
 use crate::control::group::{MAX_BUFFER_BYTES, describe_refusal, member_target};
 use crate::net::{Links, Target};
@@ -32,7 +33,6 @@ use crate::resp::parser::MAX_BULK_BYTES;
 use crate::runtime::{Event, SocketId};
 use crate::shard::{Handover, ShardIo};
 
-const DNS_RESOLVED_TOKEN: u32 = 19;
 /// A link with more unsent bytes is closed, unless `cluster-link-sendbuf-limit` sets another limit.
 pub const MAX_UNSENT_BYTES: usize = 64 << 20;
 /// Two links to each node of the largest cluster with groups of five. Messages for further nodes are dropped.
@@ -100,7 +100,7 @@ fn target(config: &Config, address: PrimaryAddress) -> Target {
 impl NodeLinks {
     pub(super) fn new() -> NodeLinks {
         NodeLinks {
-            links: Links::new(DNS_RESOLVED_TOKEN),
+            links: Links::new(Token::BusResolver),
             outgoing: HashMap::new(),
             connections: HashMap::new(),
             publications: Vec::new(),
@@ -110,7 +110,7 @@ impl NodeLinks {
     }
 
     pub(super) fn owns(&self, event: &Event<'_>) -> bool {
-        matches!(event, Event::Readable { token: DNS_RESOLVED_TOKEN })
+        event.is_readable(Token::BusResolver)
             || event.socket().is_some_and(|socket| self.connections.contains_key(&socket))
     }
 

@@ -20,13 +20,14 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::nodes_file::NodesFile;
-use super::{NODES_FILE_SAVED_TOKEN, shard_endpoints};
+use super::shard_endpoints;
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::cluster::Request;
 use crate::cluster::groups::{GroupCluster, NodeTable, Settings, encode_profile, parse_operation};
 use crate::commands::Error;
 use crate::config::Config;
+use crate::control::Token;
 use crate::control::{ControlExecutor, order_all};
 use crate::group::Group;
 use crate::observe::replication::Status;
@@ -141,7 +142,7 @@ impl GroupClusterSide {
     }
 
     pub(in crate::control) fn start(&self, io: &mut ShardIo) {
-        self.file.watch(io, NODES_FILE_SAVED_TOKEN);
+        self.file.watch(io);
     }
 
     pub(in crate::control) fn configure(&mut self, config: &Config) {
@@ -173,7 +174,7 @@ impl GroupClusterSide {
 
     /// Handles an event if it concerns the cluster, and returns it otherwise.
     pub(in crate::control) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
-        if matches!(event, Event::Readable { token: NODES_FILE_SAVED_TOKEN }) {
+        if event.is_readable(Token::NodesFileSaved) {
             // A failure is logged and retried. It does not stop the operator from moving slots off a full disk.
             if self.file.take_result(clock::lease_ms()).is_some() {
                 self.save_deadline_ms = None;

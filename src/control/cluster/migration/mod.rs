@@ -31,6 +31,7 @@ use crate::cluster::migration::{FLUSHED, Inherited, Input, Job, Timeouts};
 use crate::cluster::{self, Drain};
 use crate::config::Config;
 use crate::control::ControlExecutor;
+use crate::control::Token;
 use crate::control::barriers::Barriers;
 use crate::journal::log::LogBatch;
 use crate::net::Links;
@@ -45,8 +46,6 @@ use crate::shard::{Message, ShardIo, WritePauseReason};
 use crate::slots::{SlotSet, Topology};
 use task::{Side, Task};
 
-/// Token of the resolver's descriptor.
-const DNS_RESOLVED_TOKEN: u32 = 24;
 /// The reserved task ID for removing the keys of imports that a former primary left unfinished.
 const INHERITED_PURGE_TASK_ID: u64 = 0;
 /// The reserved task ID that a planned failover uses to wait until the shards have finished removing the keys of slots.
@@ -120,7 +119,7 @@ impl Migrations {
             tasks: Vec::new(),
             last_task: INHERITED_PURGE_TASK_ID,
             ended: VecDeque::new(),
-            links: Links::new(DNS_RESOLVED_TOKEN),
+            links: Links::new(Token::MigrationResolver),
             counters: Counters::default(),
             callers: Vec::new(),
             trims: trims::Trims::default(),

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::base::swarm::threshold;
 use crate::config;
+use crate::control::Token;
 use crate::group::catalog::{Catalog, Cursor, Document, SMALL_FILE_BYTES, Topic, Version, encode_record};
 use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
@@ -103,9 +104,9 @@ impl Files {
         Ok(Files { folder, signal, writer, writing: None, next_scripts_ms: 0, states })
     }
 
-    /// Registers `token` for the event that signals a finished write.
-    pub(super) fn watch(&self, io: &mut ShardIo, token: u32) {
-        io.watch(token, self.signal.fd());
+    /// Makes each finished write raise [`Token::CatalogSaved`].
+    pub(super) fn watch(&self, io: &mut ShardIo) {
+        io.watch(Token::CatalogSaved, self.signal.fd());
     }
 
     /// Starts the next write that is due.

@@ -27,9 +27,6 @@ use files::Files;
 use scripts::Scripts;
 use users::ParsedUsers;
 
-/// The token of the descriptor that signals a finished write of a file.
-pub(super) const SAVED_TOKEN: u32 = 41;
-
 const UNCONFIRMED: Error =
     Error::text("ERR No majority of the group has confirmed the change. It may or may not take effect.");
 const NO_MAJORITY: Error = Error::text("NOQUORUM No majority of members with 'group-replicate-acl yes' is up.");
@@ -123,7 +120,7 @@ impl CatalogSide {
     }
 
     pub(super) fn start(&self, io: &mut ShardIo) {
-        self.files.watch(io, SAVED_TOKEN);
+        self.files.watch(io);
     }
 
     pub(super) fn close(&mut self) {

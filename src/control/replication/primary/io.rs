@@ -113,7 +113,7 @@ impl PrimarySide {
             fails_over: false,
             granted: Vec::new(),
             granted_snapshot: 0,
-            spools: Spools::default(),
+            spools: Spools::new(),
         }
     }
 

@@ -3,18 +3,22 @@
 use std::collections::HashMap;
 
 use super::{Action, Event, LinkId};
-use crate::control::replication::spools::{PRIMARY_SPOOLS_TOKEN, SpoolSignal};
+use crate::control::Token;
+use crate::control::replication::spools::SpoolSignal;
 use crate::persistence::spool::{Completion, Spool};
 use crate::shard::ShardIo;
 
 /// The open spools, by snapshot ID.
-#[derive(Default)]
 pub(super) struct Spools {
     files: HashMap<u64, Spool<LinkId>>,
-    signal: SpoolSignal<PRIMARY_SPOOLS_TOKEN>,
+    signal: SpoolSignal,
 }
 
 impl Spools {
+    pub(super) fn new() -> Spools {
+        Spools { files: HashMap::new(), signal: SpoolSignal::new(Token::PrimarySpools) }
+    }
+
     /// Carries out an action on a spool. Returns an event with the error if the spool cannot be started.
     pub(super) fn run(&mut self, io: &mut ShardIo, action: Action) -> Option<Event<'static>> {
         match action {

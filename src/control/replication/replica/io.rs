@@ -24,9 +24,10 @@ use crate::base::clock;
 use crate::base::swarm::threshold;
 use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
+use crate::control::Token;
 use crate::control::barriers::Barriers;
 use crate::control::replication::primary::io::PrimarySide;
-use crate::control::replication::spools::{REPLICA_SPOOLS_TOKEN, SpoolSignal};
+use crate::control::replication::spools::SpoolSignal;
 use crate::control::{ControlExecutor, Env, order_all};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
@@ -41,8 +42,6 @@ pub(crate) const RECEIVE_BYTES: usize = 256 * 1024;
 /// The limit on unsent bytes to the primary. Further output is dropped, because the primary is not reading it anyway.
 const MAX_UNSENT_BYTES: usize = 64 * 1024;
 const REPORT_INTERVAL_MS: u64 = 1000;
-/// The token of the descriptor that signals resolved host names.
-const DNS_RESOLVED_TOKEN: u32 = 17;
 
 /// A callback that runs once the shards have applied all dispatched commands from the primary.
 pub(crate) type StreamDrainedCallback = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
@@ -70,7 +69,7 @@ pub(crate) struct ReplicaSide {
     pub(in crate::control) applier: Applier,
     pub(in crate::control) dispatcher: Dispatcher,
     pub(super) sync: Option<Sync>,
-    pub(super) spool_signal: SpoolSignal<REPLICA_SPOOLS_TOKEN>,
+    pub(super) spool_signal: SpoolSignal,
     /// The ID of the last load of a data set, either by a full sync or from files.
     last_load_id: u64,
     /// The number of abandoned snapshots that the shards have yet to drop.
@@ -120,14 +119,14 @@ impl ReplicaSide {
             target: None,
             link: None,
             connection: None,
-            links: Links::new(DNS_RESOLVED_TOKEN),
+            links: Links::new(Token::ReplicaResolver),
             input: Vec::new(),
             framed: FramedInput::default(),
             stream: Stream::new(0, 0),
             applier,
             dispatcher,
             sync: None,
-            spool_signal: SpoolSignal::default(),
+            spool_signal: SpoolSignal::new(Token::ReplicaSpools),
             last_load_id: 0,
             aborting: 0,
             position_state: PositionState::default(),

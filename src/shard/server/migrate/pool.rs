@@ -21,11 +21,8 @@ use crate::resp::write_command;
 use crate::runtime::task::Sender;
 use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
+use crate::shard::Token;
 use crate::shard::limits::{MIGRATE_CACHED_LINKS, MIGRATE_LINK_IDLE, MIGRATE_REPLY_BYTES};
-
-/// The event token of the DNS resolver's descriptor. Must differ from `in_process::SIGNAL_TOKEN`, the other descriptor
-/// that a shard watches.
-const RESOLVER_TOKEN: u32 = 0;
 
 /// The target and connection settings of a MIGRATE call. Calls may reuse a link only if these are equal.
 #[derive(PartialEq, Eq)]
@@ -130,7 +127,7 @@ impl Default for MigratePool {
     fn default() -> MigratePool {
         MigratePool {
             transfers: 0,
-            net: Links::without_last_answers(RESOLVER_TOKEN),
+            net: Links::without_last_answers(Token::MigrateResolver),
             links: HashMap::new(),
             cached: VecDeque::new(),
         }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::scan::{CommandSet, OPTIONAL};
 use crate::config::Config;
+use crate::control::Token;
 use crate::control::replication::primary::{Event, LinkId};
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, InvalidReply, Reply};
@@ -22,7 +23,6 @@ use crate::resp::write_command;
 use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::shard::ShardIo;
 
-const DNS_RESOLVED_TOKEN: u32 = 28;
 /// Enough for all names.
 const MAX_UNSENT_BYTES: usize = 16 << 10;
 const QUESTIONS: &[u8] = b"*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n*2\r\n$7\r\nCOMMAND\r\n$4\r\nLIST\r\n";
@@ -94,7 +94,7 @@ pub(crate) struct Inquiries {
 
 impl Inquiries {
     pub(crate) fn new() -> Inquiries {
-        Inquiries { links: Links::new(DNS_RESOLVED_TOKEN), open: HashMap::new() }
+        Inquiries { links: Links::new(Token::InquiryResolver), open: HashMap::new() }
     }
 
     pub(crate) fn ask(&mut self, io: &mut ShardIo, config: &Config, link: LinkId, (host, port): (String, u16)) {
@@ -111,7 +111,7 @@ impl Inquiries {
     }
 
     pub(crate) fn owns(&self, event: &SocketEvent<'_>) -> bool {
-        matches!(event, SocketEvent::Readable { token: DNS_RESOLVED_TOKEN })
+        event.is_readable(Token::InquiryResolver)
             || event.socket().is_some_and(|socket| self.open.contains_key(&socket))
     }
 
