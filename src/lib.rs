@@ -1,7 +1,7 @@
 //! Basalt: a Redis-protocol cache node for Linux, thread-per-core, on io_uring or epoll.
 //!
 //! These modules exist for the `basalt` binary, its tests and its benchmarks. They are not a stable library interface.
-//! `src/README.md` describes the layers and where to find what.
+//! `src/README.md` describes the layers, and `src/reference.md` says where to find what.
 
 #![deny(unsafe_code)]
 #![cfg_attr(fuzzing, allow(dead_code, unused_imports))]

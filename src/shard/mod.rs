@@ -2,7 +2,7 @@
 //!
 //! [`Shard`] holds the parts and passes events between them. Each part owns its state and is lent what else it needs.
 //! Work that needs several parts belongs to a *view*: a struct that borrows those parts, such as
-//! [`modes::ModeSwitch`]. `src/README.md` lists the views. To follow a command, start at `pipeline/mod.rs`.
+//! [`modes::ModeSwitch`]. `src/reference.md` lists the views. To follow a command, start at `pipeline/mod.rs`.
 //!
 //! One tick (`impl Service for Shard`, below):
 //! 1. `begin_tick` reads the clock, and resumes the clients and batches that waited for this tick.

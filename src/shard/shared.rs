@@ -1,4 +1,4 @@
-//! The state that executors share, grouped by owner. `src/README.md` lists who writes each group, and when.
+//! The state that executors share, grouped by owner. `src/reference.md` lists who writes each group, and when.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
