@@ -62,8 +62,8 @@ STREAMS: dict[str, Callable[[], bytes]] = {
     "SET": set_one,
     "MSET of 8 keys": lambda: encode("MSET", *(word for _ in range(8) for word in (random_key(), VALUE))),
     "MULTI with 3 SETs": block,
-    "SETs, with a fifth such blocks": lambda: set_one() if random.randrange(5) else block(),
-    "SETs, with a fifth COPY": lambda: set_one() if random.randrange(5) else copy(),
+    "80 % SET, 20 % MULTI with 3 SETs": lambda: set_one() if random.randrange(5) else block(),
+    "80 % SET, 20 % COPY": lambda: set_one() if random.randrange(5) else copy(),
 }
 
 

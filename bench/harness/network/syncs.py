@@ -57,7 +57,7 @@ def summarise(name: str, own: list[Outcome]) -> Row:
         "seconds": f"{seconds:.1f}" if math.isfinite(seconds) else f"over {MAX_SECONDS}",
         "most attempts": str(max(outcome.attempts for outcome in own)),
         "most keys evicted": str(max(outcome.evicted_keys for outcome in own)),
-        "writers keep": f"{median(outcome.writers_share for outcome in own):.0%}",
+        "writers' rate kept": f"{median(outcome.writers_share for outcome in own):.0%}",
         "CPU s": f"{median(outcome.cpu_seconds for outcome in own):.1f}",
     }
     if any(math.isnan(outcome.seconds) for outcome in own):

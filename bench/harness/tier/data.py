@@ -105,7 +105,7 @@ class Steps:
         found = sorted(number for host in hosts for number in set(read_back(host)))
         if found != list(self.size.keys):
             raise BenchError(f"the keys differ: {len(self.size.keys)} were written, and {len(found)} are on {hosts}")
-        return {"values": "all right"}
+        return {"values": "verified"}
 
     def load(self) -> Row:
         server = self.plain.start_first()

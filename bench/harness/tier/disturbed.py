@@ -81,7 +81,7 @@ class Watched:
             "VmHWM, MiB": str(self.peak_resident // MIB),
             "peak stored, MiB": str(self.peak_stored // MIB),
             "largest fall": f"{self.fall:.1%}",
-            "lowest in": self.fall_phase,
+            "phase of that fall": self.fall_phase,
             "turnovers": f"{turnovers(self.info):.1f}" if self.info else "",
             "saves": str(self.saves),
         }
