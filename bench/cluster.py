@@ -143,8 +143,8 @@ def growth(program: Program, rounds: int, megabytes: int) -> list[Row]:
             "seconds": f"{statistics.median(change.seconds for change in changes):.2f}",
             "CPU seconds": f"{statistics.median(change.cpu_seconds for change in changes):.2f}",
             "longest wait, ms": f"{statistics.median(change.longest_wait_ms for change in changes):.0f}",
-            "in any round": f"{max(change.longest_wait_ms for change in changes):.0f}",
-            "lost": str(sum(change.lost for change in changes)),
+            "worst round, ms": f"{max(change.longest_wait_ms for change in changes):.0f}",
+            "lost writes": str(sum(change.lost for change in changes)),
         }
         for (rate, title, name), changes in sorted(results.items())
     ]

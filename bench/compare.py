@@ -47,7 +47,7 @@ def save_plot(file: str, title: str, rows: list[Row], column: str) -> None:
     if rows := [row for row in rows if row.get(column)]:
         path = ROOT / "target/bench" / file
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(plot([Panel(title, rows, {column: "to the better of Redis and Valkey"})]))
+        path.write_text(plot(rows, [Panel(title, column, more_is_better=False)]))
 
 
 def run_loads(options: Namespace, scenarios: dict[str, throughput.Scenario]) -> list[Row]:

@@ -18,6 +18,7 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -73,40 +74,38 @@ def compare(title: str, kind: str, contenders: list[Contender], rounds: int) -> 
             rates[contender.name].append(totals["Count"] / TURN_SECONDS)
             costs[contender.name].append((contender.nodes.cpu_seconds() - before) / totals["Count"] * 1e6)
 
-    def first_to(name: str, figures: dict[str, list[float]]) -> str:
-        return format_ratio(figures[contenders[0].name], figures[name])
-
+    first = contenders[0].name
     return [
         {
             "load": title,
             "servers": name,
             "thousand/s": f"{statistics.median(own) / 1000:.0f}",
             "CPU µs": f"{statistics.median(costs[name]):.2f}",
-            "the first's rate to this": first_to(name, rates),
-            "the first's CPU to this": first_to(name, costs),
+            f"rate: {first} / this row": format_ratio(rates[first], own),
+            f"CPU: {first} / this row": format_ratio(costs[first], costs[name]),
         }
         for name, own in rates.items()
     ]
 
 
-def writes(program: Program, rounds: int) -> list[Row]:
+def writes(program: Program, rounds: int, depths: Sequence[int] = (1, 16)) -> list[Row]:
     rows = []
     with ExitStack() as stack:
         quorum = stack.enter_context(group(program, 1))
         unconfirmed = stack.enter_context(group(program, 2, "--durability", "async"))
         redis = stack.enter_context(replicated(require_peer(Kind.REDIS), 3, 2))
-        for depth in 1, 16:
+        for depth in depths:
             plain = ["--ratio=1:0", f"--pipeline={depth}"]
             # memtier sends a WAIT once the number of SETs exceeds the ratio, so that is a half less than the depth.
             waits = ["--ratio=1:0", f"--wait-ratio={2 * depth - 1}:2", "--num-slaves=1-1", "--wait-timeout=1000-1000"]
             contenders = [
                 Contender("durability quorum", quorum, plain),
                 Contender("durability async", unconfirmed, plain),
-                Contender("Redis, WAIT in it", redis, [*waits, f"--pipeline={depth + 1}"]),
+                Contender("Redis, WAIT pipelined", redis, [*waits, f"--pipeline={depth + 1}"]),
             ]
             if depth == 1:
                 # Only at this depth can memtier wait for all replies of a pipeline before it sends the WAIT.
-                contenders.append(Contender("Redis, WAIT after", redis, [*waits, "--pipeline=1"]))
+                contenders.append(Contender("Redis, WAIT after the reply", redis, [*waits, "--pipeline=1"]))
             rows += compare(f"SET, pipeline {depth}", "Sets", contenders, rounds)
     return rows
 

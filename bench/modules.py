@@ -101,8 +101,8 @@ def commands(run: Run) -> list[Row]:
             "load": load.title,
             "server": series.name,
             "CPU µs": f"{series.median(Turn.cpu_us):.2f}",
-            "to Redis": ratio(series, by_server[1] if run.redis else None, Turn.cpu_us),
-            "to its HGET": ratio(series, hget, Turn.cpu_us),
+            "CPU ratio to Redis": ratio(series, by_server[1] if run.redis else None, Turn.cpu_us),
+            "CPU ratio to HGET": ratio(series, hget, Turn.cpu_us),
             "thousand/s": f"{series.median(Turn.rate) / 1000:.1f}",
         }
         for load, by_server in zip(LOADS, results, strict=True)

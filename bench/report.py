@@ -2,10 +2,12 @@
 """Measures the published figures, and rewrites bench/README.md, bench/figures.svg and the headline in README.md.
 
 Each section is written as soon as it is measured. A section that fails, or whose peer or generator is missing, is left
-as it is. Only a failure gives the exit status 1. bench/README.md has the method.
+as it is. Only a failure gives the exit status 1. bench/README.md has the method. The summary, the plot and the headline
+are derived from the tables, and --refresh does only that.
 
-The sections marked * also compare builds, with ratios to the first, and take --only and --skip. Such a run changes no
-page. A BUILD is a binary, a script that execs one, or one quoted argument such as 'VARIABLE=1 BINARY --pin yes':
+The sections marked * also compare builds, with ratios to the first, and take --only and --skip. Such a run has more
+loads and columns than the page, and changes no page. A BUILD is a binary, a script that execs one, or one quoted
+argument such as 'VARIABLE=1 BINARY --pin yes':
 
     bench/report.py old=/usr/bin/basalt new=target/release/basalt unpipelined always --only 'pipeline 1$|80 %'
 
@@ -18,8 +20,9 @@ Programs are taken from these variables, or else from the path:
     MEMCACHED                            for tier-reads and tier-full
     REJSON_MODULE, REDISBLOOM_MODULE     the modules' files, for module-*
 
-failover and absence also need nft, tier-data and tier-reads fio, always and second-cpu* cc, connections openssl, and quorum
-/dev/net/tun. Each section runs in its own network namespace, which needs ip, and root or user namespaces.
+failover and catch-up also need nft, tier-data and tier-reads fio, always and second-cpu cc, connections openssl,
+compression lz4, and quorum /dev/net/tun. Each section runs in its own network namespace, which needs ip, and root or
+user namespaces.
 """
 
 import argparse
@@ -29,7 +32,7 @@ import platform
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -39,10 +42,12 @@ import cache
 import modules
 import scaling
 from harness import applying, ceilings, comparisons, everyday, second_core
+from harness.captions import Caption, Origin
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
-from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
+from harness.layouts import LAYOUTS, Layout, columns
+from harness.loads import MIXED, Generator
 from harness.network import absences, streams, syncs
-from harness.pages import ROOT, Pages
+from harness.pages import ROOT, Pages, Table
 from harness.programs import (
     CPUS,
     BenchError,
@@ -80,16 +85,26 @@ MISSING = 3
 class Run:
     """One section's measurement. It records the programs and settings that the section uses, for its caption."""
 
-    def __init__(self, builds: list[Program], arguments: argparse.Namespace, stack: ExitStack) -> None:
-        self.builds, self.arguments, self.stack = builds, arguments, stack
+    def __init__(
+        self, builds: list[Program], arguments: argparse.Namespace, layout: Layout | None, stack: ExitStack
+    ) -> None:
+        self.builds, self.arguments, self.layout, self.stack = builds, arguments, layout, stack
         self.build = builds[0]
         self.programs = list(builds)
         self.settings: list[str] = []
+        self.parts: list[str] = []
 
     def peers(self, *kinds: Kind) -> list[Setup]:
         found = [require_peer(kind) for kind in kinds]
-        self.programs += found
+        self.programs += [peer for peer in found if peer not in self.programs]
         return [Setup(peer) for peer in found]
+
+    def part(self, name: str, measure: Callable[["Run"], list[Row]]) -> list[Row]:
+        """Measures a part of a table, whose settings get its name in the caption."""
+        rows = measure(self)
+        self.parts.append(f"{', '.join(self.settings)} ({name})")
+        self.settings.clear()
+        return rows
 
     def amount(self, unit: str, full: int, quick: int) -> int:
         amount = quick if self.arguments.quick else full
@@ -97,7 +112,9 @@ class Run:
         return amount
 
     def rounds(self, default: int) -> int:
-        return self.amount("rounds", self.arguments.rounds or default, self.arguments.rounds or 1)
+        rounds: int = self.arguments.rounds or (1 if self.arguments.quick else default)
+        self.settings.append(f"{rounds} round{'s' * (rounds > 1)}")
+        return rounds
 
     def bench(self, rounds: int, seconds: float, *generators: Generator) -> Bench:
         for generator in generators:
@@ -115,15 +132,15 @@ class Run:
             rounds=self.rounds(rounds),
             turn_seconds=self.arguments.seconds or (QUICK_TURN_SECONDS if self.arguments.quick else seconds),
             settle_seconds=QUICK_TURN_SECONDS if self.arguments.quick else 2,
-            only=self.arguments.only,
+            only=self.layout.loads() if self.layout else self.arguments.only,
             skip=self.arguments.skip,
         )
         self.settings.append(f"turns of {options.turn_seconds:g} s")
         return Bench(options, self.stack)
 
-    def beside_peers(self) -> Bench:
+    def beside_peers(self, rounds: int = 11) -> Bench:
         peers = [setup.program for setup in self.peers(*REDIS_AND_VALKEY)]
-        return Bench(replace(self.bench(11, 0.4, *Generator).options, peers=peers), self.stack)
+        return Bench(replace(self.bench(rounds, 0.4, *Generator).options, peers=peers), self.stack)
 
     def cache(self, command: str, program: Program | None = None) -> list[Row]:
         """Runs a scenario of cache.py with its options."""
@@ -151,48 +168,41 @@ class Run:
         options = Options([], [], divide_cpus(0), [], 1, scaling.SHARED_TURN_SECONDS, 0, [], [])
         return modules.Run(Setup(self.build, 1), Setup(redis), options, megabytes=0, wait_rounds=0)
 
-    def caption(self) -> str:
+    def caption(self) -> Caption:
         model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
         kernel = ".".join(platform.release().split(".")[:2])
-        machine = f"{len(CPUS)} CPUs ({model[1] if model else platform.machine()}), Linux {kernel}"
-        versions = ", ".join(program.version() for program in self.programs)
-        return "; ".join(filter(None, (machine, versions, ", ".join(self.settings)))) + "."
-
-
-def columns(rows: Sequence[Row], *headings: str) -> list[Row]:
-    return [{heading: row[heading] for heading in headings} for row in rows]
+        machine = f"{len(CPUS)} CPUs ({' '.join(model[1].split()) if model else platform.machine()}), Linux {kernel}"
+        versions = {it.name: it.version().removeprefix(f"{it.name} ") for it in self.programs}
+        return Caption(Origin(machine, versions), "; ".join(self.parts) or ", ".join(self.settings))
 
 
 def throughput(run: Run) -> list[Row]:
-    """every server with its defaults, and with `appendfsync always`"""
+    """1 SET to 10 GETs, on every server with its defaults"""
     setups = [Setup(run.build), *run.peers(*REDIS_AND_VALKEY, Kind.POGOCACHE)]
-    synced = [replace(setup, appendfsync="always") for setup in setups[:-1]]
-    bench, rows = run.bench(11, 0.4, Generator.MEMTIER, Generator.REDIS), []
-    for load in replace(MIXED, pipeline=1, threads=1), replace(MIXED, pipeline=1), MIXED, SYNCED_SET:
-        ours, *others = bench.measure(load, synced if load is SYNCED_SET else setups)
+    bench, rows = run.bench(11, 0.4, Generator.MEMTIER), []
+    for load in replace(MIXED, pipeline=1, threads=1), replace(MIXED, pipeline=1), MIXED:
+        ours, *others = bench.measure(load, setups)
         references, pogocache = of_kind(others, *REDIS_AND_VALKEY), fastest(of_kind(others, Kind.POGOCACHE))
         rows.append(
             {
                 "load": f"{load.title}, {load.connections} connections",
-                "active shards": str(ours.active_shards),
                 "thousand/s": f"{ours.median(Turn.rate) / 1000:.0f}",
                 "rate ratio": ratio(ours, fastest(references), Turn.rate),
-                "rate to pogocache": ratio(ours, pogocache, Turn.rate),
                 "CPU µs": f"{ours.median(Turn.cpu_us):.2f}",
                 "CPU ratio": ratio(ours, cheapest(references), Turn.cpu_us),
-                "CPU to pogocache": ratio(ours, pogocache, Turn.cpu_us),
+                "rate ratio to pogocache": ratio(ours, pogocache, Turn.rate),
+                "CPU ratio to pogocache": ratio(ours, pogocache, Turn.cpu_us),
             }
         )
     return rows
 
 
 def loads(run: Run) -> list[Row]:
-    """CPU time per request of seven loads, by default and with two shards"""
+    """MGET, MSET, EVAL and MULTI, by default and with two shards"""
     setups = [Setup(run.build), Setup(run.build, 2), *run.peers(*REDIS_AND_VALKEY)]
-    replicated = [replace(setup, has_replica=True) for setup in setups]
     bench, rows = run.bench(13, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY), []
-    for load in GET, *MULTI_KEY_LOADS, REPLICATED_SET:
-        default, two, *others = bench.measure(load, replicated if load is REPLICATED_SET else setups)
+    for load in MULTI_KEY_LOADS:
+        default, two, *others = bench.measure(load, setups)
         rows.append(
             {
                 "load": load.title,
@@ -201,7 +211,6 @@ def loads(run: Run) -> list[Row]:
                 "rate ratio": ratio(default, fastest(others), Turn.rate),
                 "CPU µs": f"{default.median(Turn.cpu_us):.2f}",
                 "CPU ratio": ratio(default, cheapest(others), Turn.cpu_us),
-                "two shards: CPU µs": f"{two.median(Turn.cpu_us):.2f}",
                 "two shards: CPU ratio": ratio(two, cheapest(others), Turn.cpu_us),
             }
         )
@@ -210,7 +219,13 @@ def loads(run: Run) -> list[Row]:
 
 def unpipelined(run: Run) -> list[Row]:
     """GET and SET at the peak, at equal rates and from one client"""
-    return list(everyday.unpipelined(run.beside_peers()))
+    bench = run.beside_peers()
+    rows = list(everyday.unpipelined(bench))
+    if run.layout:
+        bench.options = replace(bench.options, only=[scaling.pattern("^(GET|SET), pipeline 1$")])
+        for row in everyday.unpipelined(bench, "--io-driver", "epoll"):
+            rows.append(row | {"load": row["load"].replace(",", " with io-driver epoll,")})
+    return rows
 
 
 def epoll(run: Run) -> list[Row]:
@@ -220,7 +235,7 @@ def epoll(run: Run) -> list[Row]:
 
 def many_keys(run: Run) -> list[Row]:
     """GET and SET of 20 million keys; needs 3 GB per server"""
-    return list(everyday.many_keys(run.beside_peers(), run.amount("keys", 20_000_000, 150_000)))
+    return list(everyday.many_keys(run.beside_peers(7), run.amount("keys", 20_000_000, 150_000)))
 
 
 def replica(run: Run) -> list[Row]:
@@ -230,17 +245,17 @@ def replica(run: Run) -> list[Row]:
 
 def always(run: Run) -> list[Row]:
     """`appendfsync always` on the disk of TMPDIR, also with 2 ms more per sync"""
-    return list(everyday.always(run.beside_peers()))
+    return list(everyday.always(run.beside_peers(7)))
 
 
 def quorum(run: Run) -> list[Row]:
     """SET in a group, beside peers with two replicas and WAIT, also with 1 ms of delay"""
-    return list(everyday.quorum(run.beside_peers()))
+    return list(everyday.quorum(run.beside_peers(7)))
 
 
 def large_values(run: Run) -> list[Row]:
-    """SET of 16 KB to 6 MB, also into a full cache"""
-    bench = run.beside_peers()
+    """SET of 16 KB to 6 MB"""
+    bench = run.beside_peers(5)
     # These rounds have a size instead of a length.
     run.settings.pop()
     return list(everyday.large_values(bench, run.amount("MiB per round", 384, 128) << 20))
@@ -260,16 +275,20 @@ def second_cpu(run: Run) -> list[Row]:
     """two shards beside one shard and two processes, under a generator that takes little CPU time"""
     peers = [setup.program for setup in run.peers(*REDIS_AND_VALKEY)]
     options = replace(run.bench(9, 0.3).options, peers=peers)
-    return list(second_core.gains(options, run.amount("keys", 500_000, 50_000)))
+    keys = run.amount("keys", 500_000, 50_000)
+    rows = list(second_core.gains(options, keys))
+    if run.layout:
+        rows += second_core.costs_of_writes(options, keys)
+    return rows
 
 
 def second_cpu_writes(run: Run) -> list[Row]:
-    """the same for SET with a replica, and in a full cache"""
+    """two shards beside one, for SET with a replica and in a full cache"""
     return list(second_core.costs_of_writes(run.bench(9, 0.3).options, run.amount("keys", 500_000, 50_000)))
 
 
 def second_cpu_many_keys(run: Run) -> list[Row]:
-    """the same for GET and SET of 20 million keys; needs 10 GB"""
+    """two shards beside one, for GET and SET of 20 million keys; needs 10 GB"""
     options = run.bench(9, 0.3).options
     only = options.only or [scaling.pattern("^(GET|SET),")]
     options = replace(options, only=only, skip=[*options.skip, scaling.pattern(second_core.PROCESSES)])
@@ -280,7 +299,7 @@ def second_cpu_many_keys(run: Run) -> list[Row]:
 
 def memory(run: Run) -> list[Row]:
     """resident bytes per string key and per small hash"""
-    setups = [Setup(run.build), Setup(run.build, 3), *run.peers(*REDIS_AND_VALKEY)]
+    setups = [Setup(run.build), *run.peers(*REDIS_AND_VALKEY)]
     keys, rows = run.amount("keys", 1_000_000, 50_000), []
     for setup in setups:
         kinds = run.cache(f"overhead --keys {keys} --shards {setup.threads} --settle 2", setup.program)
@@ -289,16 +308,15 @@ def memory(run: Run) -> list[Row]:
 
 
 def failover(run: Run) -> list[Row]:
-    """the time until a group accepts writes again"""
-    return group.failover(run.build, run.rounds(9))
+    """the time until a group, or a cluster of groups, accepts writes again"""
+    rows = run.part("group", lambda run: group.failover(run.build, run.rounds(9)))
+    return rows + [row | {"event": f"{row['event']} in a cluster"} for row in run.part("cluster", cluster_failover)]
 
 
 def groups(run: Run) -> list[Row]:
-    """writes and reads of a group"""
+    """pipelined SET in a group, by `durability`, and beside Redis with WAIT"""
     run.peers(Kind.REDIS)
-    rounds = run.rounds(5)
-    rows = group.writes(run.build, rounds) + group.reads(run.build, rounds)
-    return columns(rows, "load", "servers", "thousand/s", "CPU µs")
+    return group.writes(run.build, run.rounds(5), depths=[16])
 
 
 def cluster_failover(run: Run) -> list[Row]:
@@ -308,8 +326,7 @@ def cluster_failover(run: Run) -> list[Row]:
 
 def cluster_cost(run: Run) -> list[Row]:
     """CPU time of a group in a cluster, beside a plain group"""
-    rows = cluster.cost(run.build, run.rounds(15))
-    return columns(rows, "load", "servers", "thousand/s", "CPU µs", "the first's CPU to this")
+    return cluster.cost(run.build, run.rounds(15))
 
 
 def cluster_growth(run: Run) -> list[Row]:
@@ -327,7 +344,8 @@ def latency(run: Run) -> list[Row]:
         *ours, redis = bench.measure(load, setups, with_probe=True)
         for series in ours:
             ratios.setdefault(series.setup.name, []).append(series.probe_ms(99) / redis.probe_ms(99))
-    return [{"server": name, "p99 to Redis": f"{min(own):.2f} to {max(own):.2f}"} for name, own in ratios.items()]
+    spans = {name: f"{min(own):.2f} to {max(own):.2f}" for name, own in ratios.items()}
+    return [{"server": name, "p99 ratio to Redis": span} for name, span in spans.items()]
 
 
 def shards(run: Run) -> list[Row]:
@@ -338,8 +356,7 @@ def shards(run: Run) -> list[Row]:
 
 def serial(run: Run) -> list[Row]:
     """the stages of a write that more shards cannot divide"""
-    rows = ceilings.serial_stages(run.bench(7, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY))
-    return columns(rows, "load", "stage", "CPU µs at two shards' rate", "CPU µs", "ceiling, million/s", "shards fed")
+    return ceilings.serial_stages(run.bench(7, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY))
 
 
 def apply(run: Run) -> list[Row]:
@@ -352,7 +369,8 @@ def apply(run: Run) -> list[Row]:
 def slow_link(run: Run) -> list[Row]:
     """sustained writes over a slow link, with and without `repl-compression`"""
     run.peers(*REDIS_AND_VALKEY)
-    return streams.slow_link(run.programs, run.rounds(3))
+    rows = run.part("rate", lambda run: streams.slow_link(run.programs, run.rounds(3)))
+    return rows + run.part("CPU", stream_cost)
 
 
 def stream_cost(run: Run) -> list[Row]:
@@ -378,17 +396,24 @@ def absence(run: Run) -> list[Row]:
     return absences.absence(run.programs, run.rounds(1), run.amount("MB", absences.MEGABYTES, 200))
 
 
+def catch_up(run: Run) -> list[Row]:
+    """the time until a replica has caught up, when it is new and after a partition; needs root"""
+    rows: list[Row] = []
+    # The part that needs root comes first, so that a run without root ends at once.
+    for case, measure in ("full sync with little memory", limited_sync), ("full sync", sync):
+        rows += (row | {"case": case} for row in run.part(case, measure))
+    return rows + run.part("partition", absence)
+
+
 def visits(run: Run) -> list[Row]:
     """commands that visit every shard"""
-    rows = ceilings.shard_visits(run.bench(5, scaling.SHARED_TURN_SECONDS, Generator.REDIS))
-    return columns(rows, "load", "server", "CPU µs", "ceiling with a core per shard, million/s")
+    return ceilings.shard_visits(run.bench(5, scaling.SHARED_TURN_SECONDS, Generator.REDIS))
 
 
 def evicting(run: Run) -> list[Row]:
     """CPU time per SET into a full cache"""
     run.peers(*REDIS_AND_VALKEY)
-    rows = run.cache(f"evicting --policies allkeys-lru,allkeys-adaptive --rounds {run.rounds(7)}")
-    return columns(rows, "server", "CPU µs", "over the better peer")
+    return run.cache(f"evicting --policies allkeys-lru,allkeys-adaptive --rounds {run.rounds(7)}")
 
 
 def compaction(run: Run) -> list[Row]:
@@ -400,16 +425,19 @@ def compaction(run: Run) -> list[Row]:
 
 def resident(run: Run) -> list[Row]:
     """the peak of resident memory while value sizes shift"""
-    command = f"resident --maxmemory {run.amount('MiB of maxmemory', 256, 32)}mb --seconds {run.amount('s', 30, 2)}"
-    return columns(run.cache(f"{command} --shards 1") + run.cache(f"{command} --shards 4"), "shards", "VmHWM, MiB")
+    size = run.amount("MiB of maxmemory", 256, 32)
+    command = f"resident --maxmemory {size}mb --seconds {run.amount('s', 30, 2)}"
+    rows = run.cache(f"{command} --shards 1") + run.cache(f"{command} --shards 4")
+    return columns([row | {"maxmemory": f"{size} MiB"} for row in rows], "shards", "maxmemory", "VmHWM, MiB")
 
 
 def types(run: Run) -> list[Row]:
     """the highest peak of resident memory of any type"""
     sizes = "--sizes 2000,30000" if run.arguments.quick else ""
-    rows = run.cache(f"types --maxmemory {run.amount('MiB of maxmemory', 64, 8)}mb {sizes}")
+    limit = run.amount("MiB of maxmemory", 64, 8)
+    rows = run.cache(f"types --maxmemory {limit}mb {sizes}")
     peak, name = max((int(cell), row["type"]) for row in rows for size, cell in row.items() if size.isdigit())
-    return [{"type with the highest peak": name, "VmHWM, MiB": str(peak)}]
+    return [{"type with the highest peak": name, "maxmemory": f"{limit} MiB", "VmHWM, MiB": str(peak)}]
 
 
 def compression(run: Run) -> list[Row]:
@@ -424,8 +452,14 @@ def compression(run: Run) -> list[Row]:
 
 def container(run: Run) -> list[Row]:
     """a control group with a memory limit, as in a container; needs root"""
-    rows = run.cache(f"container --cgroup --seconds {run.amount('s', 45, 5)}")
-    return columns(rows, "snapshots", "full syncs", "killed", "VmHWM, MiB")
+    [row] = run.cache(f"container --cgroup --limit 512m --maxmemory 75% --seconds {run.amount('s', 45, 5)}")
+    row["maxmemory"] = "75% of 512 MiB"
+    return columns([row], "maxmemory", "snapshots", "full syncs", "killed", "VmHWM, MiB")
+
+
+def peaks(run: Run) -> list[Row]:
+    """the peak of resident memory under eviction, also in a control group; needs root"""
+    return run.part("control group", container) + run.part("strings", resident) + run.part("all types", types)
 
 
 def tier_data(run: Run) -> list[Row]:
@@ -441,7 +475,8 @@ def tier_reads(run: Run) -> list[Row]:
 
 def tier_costs(run: Run) -> list[Row]:
     """hot GETs beside a slow disk, and bytes written per byte spilled"""
-    return collect(costs(run.build, run.tier_size(COSTS_SIZE), run.rounds(7), run.whole_seconds(1)))
+    size = run.tier_size(COSTS_SIZE)
+    return collect(costs(run.build, size, run.rounds(7), run.whole_seconds(1), counts_writes=not run.layout))
 
 
 def tier_full(run: Run) -> list[Row]:
@@ -451,7 +486,7 @@ def tier_full(run: Run) -> list[Row]:
 
 
 def tier_disturbed(run: Run) -> list[Row]:
-    """that load with a replica, saves, slow readers and a frozen disk"""
+    """the load of tier-full with a replica, saves, slow readers and a frozen disk"""
     return collect(disturbed(run.build, run.look_aside_size()))
 
 
@@ -460,15 +495,19 @@ def tier_edits(run: Run) -> list[Row]:
     return collect(edits(run.build, run.tier_size(SMALL_SIZE), run.rounds(5), run.whole_seconds(1)))
 
 
+def tier_latency(run: Run) -> list[Row]:
+    """hot GETs beside reads and edits of cold keys on a slow disk"""
+    return run.part("readers", tier_costs) + run.part("edits", tier_edits)
+
+
 def module_commands(run: Run) -> list[Row]:
     """JSON and Bloom commands; this and the next two need Redis's modules"""
-    rows = modules.commands(replace(run.with_modules(), options=run.bench(9, scaling.SHARED_TURN_SECONDS).options))
-    return columns(rows, "load", "server", "thousand/s", "CPU µs", "to Redis")
+    return modules.commands(replace(run.with_modules(), options=run.bench(9, scaling.SHARED_TURN_SECONDS).options))
 
 
 def module_memory(run: Run) -> list[Row]:
     """memory per JSON document"""
-    return columns(modules.memory(run.with_modules()), "server", "used_memory bytes", "RSS bytes")
+    return modules.memory(run.with_modules())
 
 
 def module_waits(run: Run) -> list[Row]:
@@ -480,35 +519,37 @@ SIDE_BY_SIDE = (
     *(second_cpu, second_cpu_writes, second_cpu_many_keys),
     *(unpipelined, epoll, many_keys, replica, always, quorum, large_values, connections, two_threads, apply),
 )
-# The sections that the headline quotes come first, so that an interrupted run has renewed them.
+# The sections that the headline always quotes come first, so that an interrupted run has renewed them.
 SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
-        *(throughput, loads, memory, failover, second_cpu, groups, latency, shards, serial, visits),
+        *(throughput, loads, memory, second_cpu, quorum, failover, groups, latency, serial, visits),
         *SIDE_BY_SIDE,
-        *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
-        *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
-        *(tier_data, tier_reads, tier_costs, tier_full, tier_disturbed, tier_edits),
+        *(slow_link, catch_up, cluster_growth, evicting, peaks, compression),
+        *(module_commands, module_memory, module_waits, tier_data, tier_reads, tier_latency, tier_full),
+        *(shards, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost),
+        *(compaction, resident, container, types, tier_costs, tier_edits, tier_disturbed),
     )
 }
 
 
 def renew(name: str, builds: list[Program], arguments: argparse.Namespace, pages: Pages | None) -> None:
     """Runs in a process of its own, so that a section's namespace, packet filter and CPU affinity end with it."""
+    layout = None if arguments.is_comparison else LAYOUTS.get(name)
     try:
         isolate_network()
         with ExitStack() as stack:
-            run = Run(builds, arguments, stack)
+            run = Run(builds, arguments, layout, stack)
             rows = SECTIONS[name](run)
     except MissingError as error:
         print(f"The section {name} is left as it is: {error}.\n")
         sys.exit(MISSING)
     if not rows:
         raise BenchError("nothing was measured; check --only and --skip")
-    text = f"{format_table(rows)}\n\n{run.caption()}"
-    print(text, end="\n\n")
+    table = Table(layout.arrange(rows) if layout else rows, run.caption())
+    print(f"{format_table(table.rows)}\n\n{table.caption.format(name)}\n")
     if pages:
-        pages.publish(name, text)
+        pages.publish({name: table})
 
 
 def parse_named_build(text: str) -> Program:
@@ -519,12 +560,16 @@ def parse_named_build(text: str) -> Program:
 
 def parse_arguments() -> argparse.Namespace:
     marked = [name for name, section in SECTIONS.items() if section in SIDE_BY_SIDE]
-    lines = (f"{'*' * (name in marked):2}{name:22}{section.__doc__}" for name, section in SECTIONS.items())
-    epilog = "\n".join(["sections:", *lines])
+    lines = {name: f"{'*' * (name in marked):2}{name:22}{section.__doc__}" for name, section in SECTIONS.items()}
+    published = [name for name in SECTIONS if name in LAYOUTS]
+    others = (line for name, line in lines.items() if name not in LAYOUTS)
+    heading = "\nsections that run only by name, and change no page:"
+    epilog = "\n".join(["sections:", *(lines[name] for name in published), heading, *others])
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
-    add("build", metavar="[NAME=]BUILD", help="further builds need a NAME, in lower case")
-    add("sections", metavar="SECTION", nargs="*", default=[], help="default: all")
+    add("build", metavar="[NAME=]BUILD", nargs="?", help="further builds need a NAME, in lower case")
+    add("sections", metavar="SECTION", nargs="*", default=[], help="default: all that are on the page")
+    add("--refresh", action="store_true", help="measure nothing, and derive the summary, the plot and the headline")
     add("--print", action="store_true", help="change no page")
     add("--only", type=scaling.pattern, action="append", default=[], help="only loads that match this regular expression")
     add("--skip", type=scaling.pattern, action="append", default=[], help="no servers that match this regular expression")
@@ -532,11 +577,17 @@ def parse_arguments() -> argparse.Namespace:
     add("--rounds", type=scaling.positive, help="the number of rounds, instead of each section's own")
     add("--seconds", type=float, help="the length of a turn, in the sections whose caption names one")
     arguments = parser.parse_intermixed_args()
+    if arguments.refresh:
+        if arguments.build or arguments.print:
+            parser.error("--refresh takes no build, no section and no --print")
+        return arguments
+    if not arguments.build:
+        parser.error("name a build, or give --refresh")
     arguments.builds = [arguments.build, *(word for word in arguments.sections if "=" in word)]
-    is_comparison = len(arguments.builds) > 1 or arguments.only or arguments.skip
+    is_comparison = arguments.is_comparison = len(arguments.builds) > 1 or arguments.only or arguments.skip
     arguments.print = arguments.print or is_comparison
-    possible = marked if is_comparison else list(SECTIONS)
-    arguments.sections = [word for word in arguments.sections if "=" not in word] or possible
+    possible, default = (marked, marked) if is_comparison else (list(SECTIONS), published)
+    arguments.sections = [word for word in arguments.sections if "=" not in word] or default
     for name in arguments.sections:
         if name not in SECTIONS:
             parser.error(f"there is no section '{name}'; choose from {', '.join(SECTIONS)}")
@@ -549,18 +600,24 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
+    folder = QUICK_FOLDER if arguments.quick else ROOT
+    if arguments.refresh:
+        Pages(folder).publish({})
+        return
     builds = list(map(parse_named_build, arguments.builds))
     if len({build.name for build in builds}) < len(builds):
         raise BenchError("two builds have the same name")
-    publishes = not arguments.print and builds[0].name == "Basalt"
-    pages = Pages(QUICK_FOLDER if arguments.quick else ROOT, arguments.sections) if publishes else None
-    outcomes: dict[int | None, str] = {0: "renewed" if pages else "measured", MISSING: "left: a program is missing"}
+    publishes = not arguments.print and builds[0].name == "Basalt" and LAYOUTS.keys() & arguments.sections
+    pages = Pages(folder) if publishes else None
     rows = []
     for name in arguments.sections:
         print(f"## {name}\n", flush=True)
         began = time.monotonic()
-        with forked(partial(run_script, partial(renew, name, builds, arguments, pages))) as process:
+        own_pages = pages if name in LAYOUTS else None
+        with forked(partial(run_script, partial(renew, name, builds, arguments, own_pages))) as process:
             process.join()
+        success = "renewed" if own_pages else "measured"
+        outcomes: dict[int | None, str] = {0: success, MISSING: "left: a program is missing"}
         outcome = outcomes.get(process.exitcode, "FAILED")
         rows.append({"section": name, "outcome": outcome, "seconds": f"{time.monotonic() - began:.0f}"})
     print(format_table(rows))

@@ -1,4 +1,4 @@
-"""Tests how ratios and their spreads are computed and published, and what the lone client requests."""
+"""Tests how ratios and their spreads are computed, and what the lone client requests."""
 
 import unittest
 from dataclasses import replace
@@ -6,8 +6,6 @@ from itertools import count
 from unittest.mock import Mock, patch
 
 from harness.loads import GET
-from harness.pages import comparison
-from harness.plot import Panel, plot
 from harness.ratios import CPU, RATE, format_ratio, summarize
 from harness.runs import run_one_client
 from harness.servers import FIRST_KEY, KEY_PREFIX, encode
@@ -24,11 +22,6 @@ class Ratios(unittest.TestCase):
         figures = {"old": (4, 10), "new": (1, 20), "Redis": (2, 10), "Valkey": (3, 40)}
         new = summarize({name: [{CPU: cpu, RATE: rate}] for name, (cpu, rate) in figures.items()}, "old")[1]
         self.assertEqual((new["CPU ratio"], new["rate ratio"], new["CPU to old"]), ("0.50", "0.50", "0.25"))
-
-    def test_the_headline_and_the_plot_show_a_tie(self) -> None:
-        row = {"load": "GET", RATE: "1", "rate ratio": "0.90 (0.80-0.95)", "CPU ratio": "1.05 (0.90-1.10) tie"}
-        self.assertEqual((comparison(row)["rate"], comparison(row)["CPU"]), ("**0.90**", "1.05 tie"))
-        self.assertIn(">1.05 tie<", plot([Panel("", [row], {"CPU ratio": ""})]))
 
 
 class Runs(unittest.TestCase):

@@ -80,7 +80,7 @@ def stage_row(series: Series, saturated: Series, name: str, figure: Figure) -> R
         "CPU µs": f"{stage_us:.3f}",
         "ceiling, million/s": f"{1 / stage_us:.2f}" if stage_us else "none",
         "shards' CPU µs": f"{shards_us:.2f}",
-        "shards fed": f"{shards_us / stage_us:.1f}" if stage_us else "any",
+        "shards to reach it": f"{shards_us / stage_us:.1f}" if stage_us else "any",
     }
     return row | {f"{cores} cores, million/s": f"{1 / max(stage_us, shards_us / cores):.2f}" for cores in CORE_COUNTS}
 

@@ -1,132 +1,148 @@
 """Rewrites the marked sections of the pages.
 
-The tables in bench/README.md are the only record of the figures. The headline and the plot are derived from them, so
-they agree with the tables whichever sections were renewed.
+The tables in bench/README.md are the only record of the figures. The summary, the headline and the plot are derived
+from them, so they agree with the tables whichever sections were renewed.
 """
 
+import re
 import shutil
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
+from .captions import Caption, common_origin, parse_caption, parse_origin
+from .layouts import CPU_RATIO, LAYOUTS, RATE_RATIO
 from .plot import Panel, plot
 from .programs import BenchError
-from .ratios import TIE, parse_ratio, without_spread
+from .summary import GROUPS, LOSSES, TOPICS, matching
 from .tables import Row, format_table, parse_table
 
 ROOT = Path(__file__).resolve().parents[2]
 LINE_WIDTH = 120
-STRING_BYTES = "string, beyond the data"
+LEGEND = (
+    "Each number is Basalt's figure divided by that of Redis or Valkey, whichever is better, unless the line says "
+    "*against* what. *Rate* is throughput, *CPU* is CPU time per request, and *latency* is p50 or p99."
+)
+PANELS = (
+    Panel("Throughput (more is better)", RATE_RATIO, more_is_better=True),
+    Panel("CPU time per request (less is better)", CPU_RATIO, more_is_better=False),
+)
+# The patterns for the plot's rows, by their sections.
+PLOTTED = {
+    "throughput": "",
+    "loads": "",
+    "large-values": "1 MB",
+    "connections": "GET",
+    "always": "always, (peak|one client)",
+    "replica": ", (peak|one client)",
+    "quorum": "group, (peak|one client)",
+}
 
 
-def split(page: Path, name: str) -> tuple[str, str, str]:
+@dataclass(frozen=True)
+class Table:
+    rows: list[Row]
+    caption: Caption
+
+
+def split(page: str, name: str) -> tuple[str, str, str]:
     """Returns the text up to a section, the section, and the rest. The markers belong to the outer parts."""
-    before, start, rest = page.read_text().partition(f"<!-- {name} -->\n")
+    before, start, rest = page.partition(f"<!-- {name} -->\n")
     section, end, after = rest.partition(f"<!-- /{name} -->")
     if not end:
-        raise BenchError(f"{page} lacks the markers <!-- {name} --> and <!-- /{name} -->")
+        raise BenchError(f"a page lacks the markers <!-- {name} --> and <!-- /{name} -->")
     return before + start, section.strip(), end + after
 
 
-def rewrite(page: Path, name: str, text: str) -> None:
+def rewrite(page: str, name: str, text: str) -> str:
     before, _, after = split(page, name)
-    page.write_text(f"{before}\n{text}\n\n{after}")
+    return f"{before}{text}\n{after}"
 
 
-def headline_ratio(cell: str, *, is_rate: bool) -> str:
-    """Returns a ratio without its spread, and in bold if it is a loss."""
-    if cell.endswith(TIE):
-        return without_spread(cell)
-    value = parse_ratio(cell)
-    is_loss = value < 1 if is_rate else value > 1
-    return f"**{value:.2f}**" if is_loss else f"{value:.2f}"
+def anchor(page: str, name: str) -> str:
+    """Returns the anchor of the heading above a section."""
+    heading = re.findall(r"^#+ (.+)", split(page, name)[0], re.MULTILINE)[-1]
+    return re.sub(r"[^\w-]", "", heading.lower().replace(" ", "-"))
 
 
-def comparison(row: Row) -> Row:
-    """Returns a load's row of the headline."""
-    return {
-        "load": row["load"],
-        "requests/s": f"{float(row['thousand/s']) * 1000:,.0f}",
-        "rate": headline_ratio(row["rate ratio"], is_rate=True),
-        "CPU": headline_ratio(row["CPU ratio"], is_rate=False),
-    }
+def read_tables(page: str) -> dict[str, Table]:
+    common = parse_origin(split(page, "summary")[1])
+    texts = {name: split(page, name)[1] for name in LAYOUTS}
+    return {name: Table(parse_table(text), parse_caption(name, text, common)) for name, text in texts.items()}
 
 
-def gain(row: Row) -> Row:
-    """Returns a load's row of the headline on the second CPU."""
-    return {
-        "load": row["load"],
-        "one shard: requests/s": f"{float(row['one shard: thousand/s']) * 1000:,.0f}",
-        "rate": headline_ratio(row["one shard: rate ratio"], is_rate=True),
-        "two shards over one": headline_ratio(row["two shards: rate to one"], is_rate=True),
-    }
+def wrap(text: str) -> str:
+    return textwrap.fill(text, LINE_WIDTH, break_on_hyphens=False)
 
 
-def ratio_range(rows: Sequence[Row], column: str) -> str:
-    """Returns the lowest and the highest ratio among the loads that have one in `column`."""
-    ratios = [parse_ratio(row[column]) for row in rows if row[column]]
-    return f"{min(ratios):.2f} to {max(ratios):.2f}"
+class Digest:
+    """Derives everything else from the tables."""
+
+    def __init__(self, page: str, tables: dict[str, Table]) -> None:
+        self.page, self.tables = page, tables
+        self.common = common_origin([table.caption.origin for table in tables.values()])
+
+    def footnotes(self, sections: Iterable[str]) -> tuple[dict[str, str], list[str]]:
+        """Returns the mark of each section that lacks the common origin, and the notes that explain the marks."""
+        origins = {name: self.tables[name].caption.origin for name in sections}
+        marks: dict[str, str] = {}
+        notes: list[str] = []
+        explained = self.common
+        while origins := {name: origin for name, origin in origins.items() if not explained.covers(origin)}:
+            explained, mark = common_origin(list(origins.values())), "†" * (len(notes) + 1)
+            marks |= {name: f" {mark}" for name, origin in origins.items() if explained.covers(origin)}
+            notes.append(f"{mark} marks figures from {explained}.")
+        return marks, notes
+
+    def verdicts(self, *, is_headline: bool) -> str:
+        judged = [(topic, *topic.judge(self.tables[topic.section].rows)) for topic in TOPICS]
+        if is_headline:
+            judged = [(it, group, text) for it, group, text in judged if it.is_in_headline or group == LOSSES]
+        marks, notes = self.footnotes([*(topic.section for topic, _, _ in judged), "failover"])
+        items: dict[str, list[str]] = {group: [] for group in GROUPS}
+        for topic, group, text in judged:
+            title = topic.title if is_headline else f"[{topic.title}](#{anchor(self.page, topic.section)})"
+            items[group].append(f"  - {title}{marks.get(topic.section, '')}: {text}")
+        lists = ["\n".join([f"- **{group}**", *own]) for group, own in items.items() if own]
+        if is_headline:
+            killed = matching(self.tables["failover"].rows, "^kill -9$")[0]["median, ms"]
+            mark = marks.get("failover", "")
+            lists.append(f"\nA group accepts writes again {killed} ms after its primary is killed{mark}.\n")
+        return "\n".join([wrap(" ".join([self.common.sentence(), *notes, LEGEND])), "", *lists])
+
+    def plot(self) -> str:
+        marks, notes = self.footnotes(PLOTTED)
+        rows = [
+            row | {"load": row["load"] + marks.get(name, "")}
+            for name, pattern in PLOTTED.items()
+            for row in matching(self.tables[name].rows, pattern)
+        ]
+        return plot(rows, PANELS, notes)
+
+    def figures_page(self) -> str:
+        page = rewrite(self.page, "summary", self.verdicts(is_headline=False))
+        for name, table in self.tables.items():
+            page = rewrite(page, name, f"{format_table(table.rows)}\n\n{table.caption.format(name, self.common)}")
+        return page
 
 
 class Pages:
-    def __init__(self, folder: Path, sections: Sequence[str]) -> None:
-        """Copies the pages to `folder` unless that is the repository, and checks their markers."""
+    def __init__(self, folder: Path) -> None:
+        """Copies the pages to `folder` unless that is the repository, and checks their markers and captions."""
         self.front, self.figures = folder / "README.md", folder / "bench/README.md"
+        self.plot = self.figures.with_name("figures.svg")
         if folder != ROOT:
             self.figures.parent.mkdir(parents=True, exist_ok=True)
             for page in self.front, self.figures:
                 shutil.copyfile(ROOT / page.relative_to(folder), page)
-        split(self.front, "headline")
-        for name in sections:
-            split(self.figures, name)
+        split(self.front.read_text(), "headline")
+        read_tables(self.figures.read_text())
 
-    def publish(self, name: str, text: str) -> None:
-        rewrite(self.figures, name, text)
-        rewrite(self.front, "headline", self.headline())
-        rates = {"rate ratio": "to the better of Redis and Valkey", "rate to pogocache": "to pogocache"}
-        costs = {"CPU ratio": "default settings", "two shards: CPU ratio": "two active shards"}
-        panels = (
-            Panel("Basalt's throughput, as a ratio (more is better)", self.table("throughput"), rates),
-            Panel("CPU time per request, to the better of Redis and Valkey (less is better)", self.table("loads"), costs),
-        )
-        self.figures.with_name("figures.svg").write_text(plot(panels))
-
-    def table(self, name: str) -> list[Row]:
-        return parse_table(split(self.figures, name)[1])
-
-    def machine(self, name: str) -> str:
-        return split(self.figures, name)[1].splitlines()[-1].partition(", Linux")[0]
-
-    def headline(self) -> str:
-        quoted = "throughput", "loads", "memory", "failover", "second-cpu"
-        throughput, loads, memory, failover, second_cpu = map(self.table, quoted)
-        key = {row["server"]: row[STRING_BYTES] for row in memory}
-        killed = next(row["median, ms"] for row in failover if row["event"] == "kill -9")
-        machines = " and on ".join(dict.fromkeys(map(self.machine, quoted)))
-        lead = (
-            f"Measured with default settings on {machines}, which also ran the load. *Rate* is Basalt's throughput "
-            "divided by that of Redis or Valkey, whichever is better, so higher is better. *CPU* is the same ratio for "
-            "CPU time per request, so lower is better. Losses are in bold. A *tie* is a difference within the "
-            "variation between rounds."
-        )
-        notes = (
-            (
-                f"With two active shards, the CPU ratio of the last {len(loads)} loads is "
-                f"{ratio_range(loads, 'two shards: CPU ratio')}."
-            ),
-            (
-                f"On the mixed SET and GET loads, Basalt has {ratio_range(throughput, 'rate to pogocache')} times the "
-                f"throughput of pogocache, and takes {ratio_range(throughput, 'CPU to pogocache')} times its CPU time "
-                "per request."
-            ),
-            f"A string key takes {key['Basalt']} bytes beyond its data (Redis {key['Redis']}, Valkey {key['Valkey']}).",
-            f"A group accepts writes again {killed} ms after its primary is killed.",
-        )
-        table = format_table([comparison(row) for row in throughput + loads])
-        items = (textwrap.fill(note, LINE_WIDTH, initial_indent="- ", subsequent_indent="  ") for note in notes)
-        gains_lead = (
-            "Those generators take one of the two CPUs. A cheaper one shows the most that one shard serves, and what "
-            "a second shard adds:"
-        )
-        gains = textwrap.fill(gains_lead, LINE_WIDTH), format_table([gain(row) for row in second_cpu])
-        return "\n\n".join([textwrap.fill(lead, LINE_WIDTH), table, "\n".join(items), *gains])
+    def publish(self, renewed: dict[str, Table]) -> None:
+        """Replaces these tables, and derives the rest anew. If that fails, no file changes."""
+        page = self.figures.read_text()
+        digest = Digest(page, read_tables(page) | renewed)
+        front = rewrite(self.front.read_text(), "headline", digest.verdicts(is_headline=True))
+        for file, text in (self.figures, digest.figures_page()), (self.front, front), (self.plot, digest.plot()):
+            file.write_text(text)

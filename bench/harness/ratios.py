@@ -1,6 +1,7 @@
 """Ratios with their spread, and tables of figures that were measured in alternating rounds."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
 from statistics import median
 
 from .programs import Kind
@@ -15,6 +16,14 @@ RATE, CPU, P50, P99 = "thousand/s", "CPU µs", "p50 µs", "p99 µs"
 # The figures that get ratios, with their short names.
 COMPARED = {RATE: "rate", CPU: "CPU", P50: "p50", P99: "p99"}
 TIE = "tie"
+# A ratio without a spread is a tie if it is this close to 1.
+TOLERANCE = 0.1
+
+
+class Verdict(Enum):
+    WIN = "win"
+    TIE = "tie"
+    LOSS = "loss"
 
 
 def format_ratio(ours: Iterable[float], theirs: Iterable[float]) -> str:
@@ -33,8 +42,12 @@ def parse_ratio(cell: str) -> float:
     return float(cell.split()[0])
 
 
-def without_spread(cell: str) -> str:
-    return " ".join(word for word in cell.split() if not word.startswith("("))
+def judge(cell: str, *, more_is_better: bool) -> Verdict:
+    ratio = parse_ratio(cell)
+    is_tie = cell.endswith(TIE) if "(" in cell else round(abs(ratio - 1), 2) <= TOLERANCE
+    if is_tie:
+        return Verdict.TIE
+    return Verdict.WIN if (ratio > 1) == more_is_better else Verdict.LOSS
 
 
 def alternate(rounds: int, measures: Mapping[str, Callable[[], Sample]]) -> Results:

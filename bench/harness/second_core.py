@@ -198,17 +198,17 @@ def compare_shards(title: str, build: Program, options: Options, results: Result
         "build": build.name if len(options.builds) > 1 else "",
         "one shard: thousand/s": f"{median(series(one, RATE)):.0f}",
         "CPU µs": f"{median(series(one, CPU)):.2f}",
-        "two shards: rate to one": ratio(two, one, RATE),
+        "rate: two shards / one": ratio(two, one, RATE),
     }
     if processes := results.get(PROCESSES):
-        row["rate to two processes"] = ratio(two, processes, RATE)
-        row["CPU to two processes"] = ratio(two, processes, CPU)
+        row["rate: two shards / two processes"] = ratio(two, processes, RATE)
+        row["CPU: two shards / two processes"] = ratio(two, processes, CPU)
     else:
-        row["CPU to one"] = ratio(two, one, CPU)
+        row["CPU: two shards / one"] = ratio(two, one, CPU)
     row[IDLE] = f"{median(series(two, IDLE)):.0f}"
     if default := results.get(DEFAULT):
         row["default: active shards"] = f"{default[0][ACTIVE]:.0f}"
-        row["rate to the better count"] = ratio(default, fastest(results[ONE_SHARING], two), RATE)
+        row["rate: default / better fixed count"] = ratio(default, fastest(results[ONE_SHARING], two), RATE)
     return row
 
 

@@ -59,7 +59,7 @@ def evicting(build: Program, options: Namespace) -> list[Row]:
                 "server": series.name,
                 "evictions per SET": f"{series.median(lambda turn: turn.counted['evicted_keys'] / turn.requests):.2f}",
                 "CPU µs": f"{series.median(Turn.cpu_us):.2f}",
-                "over the better peer": format_ratio(map(Turn.cpu_us, series.turns), map(Turn.cpu_us, best.turns)),
+                "CPU ratio": format_ratio(map(Turn.cpu_us, series.turns), map(Turn.cpu_us, best.turns)),
                 "at most": str(goal or ""),
                 "goal": verdict(ratio <= goal) if goal else "",
             }

@@ -95,5 +95,5 @@ def stream_cost(programs: Sequence[Program], rounds: int) -> list[Row]:
                     costs[setting].append(cpu_us_per_write(primary, replica, kind))
             cells = {f"CPU µs with {setting}": f"{median(own):.2f}" for setting, own in costs.items()}
             ratio = format_ratio(costs["yes"], costs["no"])
-            rows.append({"values": kind, **cells, "ratio": ratio})
+            rows.append({"values": kind, **cells, "CPU: yes / no": ratio})
     return rows

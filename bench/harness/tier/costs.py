@@ -108,7 +108,7 @@ def summarise(turns: dict[str, list[Turn]], others_heading: str, cold_heading: s
             cold_heading: f"{median(turn.cold_rate for turn in own):.0f}",
             "p50 ms": f"{median(turn.p50_ms for turn in own):.3f}",
             "p99 ms": f"{median(turn.p99_ms for turn in own):.3f}",
-            "p99 to alone": ratio,
+            "p99: loaded / idle node": ratio,
         }
 
 
@@ -124,11 +124,12 @@ def amplification(server: Server, size: Size) -> Row:
     return {"load": "random overwriting", "bytes written per byte spilled": f"{overwrite_file():.2f}"}
 
 
-def costs(program: Program, size: Size, rounds: int, seconds: int) -> Iterator[Row]:
+def costs(program: Program, size: Size, rounds: int, seconds: int, *, counts_writes: bool = True) -> Iterator[Row]:
     with ExitStack() as stack:
         server = Nodes(stack, program, size, 1).start_first()
         write(server, size.keys)
         if not memory(server)["tier_values"]:
             raise BenchError("the data fits in maxmemory")
         yield from latencies(server, size, rounds, seconds)
-        yield amplification(server, size)
+        if counts_writes:
+            yield amplification(server, size)

@@ -113,8 +113,8 @@ def figures(turns: list[Turn], extstore: list[Turn], disk_rate: float) -> Row:
     rate = median(turn.rate for turn in turns)
     return {
         "thousand/s": f"{rate / 1000:.1f}",
-        "to extstore": format_ratio((turn.rate for turn in turns), (turn.rate for turn in extstore)),
-        "of fio's": f"{rate / disk_rate:.0%}",
+        "rate ratio to extstore": format_ratio((turn.rate for turn in turns), (turn.rate for turn in extstore)),
+        "share of fio's rate": f"{rate / disk_rate:.0%}",
         "CPU µs": f"{median(turn.cpu_us for turn in turns):.1f}",
         "hits": f"{median(turn.hit_share for turn in turns):.1%}",
         "cold": f"{median(turn.cold_share for turn in turns):.0%}",

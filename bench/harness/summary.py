@@ -1,0 +1,174 @@
+"""Judges the published tables, for the summary and the headline.
+
+A topic only names rows and columns. Its verdict follows from their cells, so a renewed table can change it.
+"""
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from .layouts import CPU_RATIO, P50_RATIO, P99_RATIO, PEAK_MEMORY, RATE_RATIO
+from .programs import BenchError
+from .ratios import Verdict, judge, parse_ratio
+from .tables import Row
+
+WINS, TIES, MIXED, LOSSES = GROUPS = "Wins", "Ties", "Mixed", "Losses"
+PEERS = "Redis", "Valkey"
+# No table shows more decimals.
+MIN_AMOUNT = 0.001
+
+
+def matching(rows: Sequence[Row], pattern: str) -> list[Row]:
+    """Returns the rows whose first cell matches."""
+    return [row for row in rows if re.search(pattern, next(iter(row.values())))]
+
+
+def amount(cell: str) -> float:
+    """Counts a run that has failed or timed out as infinitely long."""
+    return math.inf if cell.startswith(("failed", "over")) else float(cell.removesuffix("%"))
+
+
+def divide(ours: float, theirs: float) -> float:
+    """Returns 0 or infinity only if one side has failed, and not if its amount was rounded to 0."""
+    return 1 if ours == theirs else max(ours, MIN_AMOUNT) / max(theirs, MIN_AMOUNT)
+
+
+@dataclass(frozen=True)
+class Figure:
+    name: str
+    column: str
+    more_is_better: bool = False
+    # If the column holds amounts instead of ratios, these columns hold the peers' amounts.
+    peers: tuple[str, ...] = ()
+    # A pattern for the first cell, in a table that has a row per figure.
+    rows: str = ""
+
+    def ratios(self, rows: Sequence[Row]) -> Iterator[str]:
+        for row in matching(rows, self.rows):
+            if not (cell := row.get(self.column)):
+                continue
+            if not self.peers:
+                yield from cell.split(" to ")
+            elif amounts := [amount(row[peer]) for peer in self.peers if row.get(peer)]:
+                yield f"{divide(amount(cell), max(amounts) if self.more_is_better else min(amounts)):f}"
+
+
+def describe(name: str, ratios: Sequence[float]) -> str:
+    """A ratio of 0 or infinity means that one side has failed."""
+    finite = sorted(ratio for ratio in ratios if 0 < ratio < math.inf)
+    span = "-".join(dict.fromkeys(f"{ratio:.2f}" for ratio in finite[:1] + finite[-1:]))
+    words = name, span, "(the peers fail a run)" * (0 in ratios), "(Basalt fails a run)" * (math.inf in ratios)
+    return " ".join(filter(None, words))
+
+
+RATE, CPU = Figure("rate", RATE_RATIO, more_is_better=True), Figure("CPU", CPU_RATIO)
+P50, P99 = Figure("latency", P50_RATIO), Figure("latency", P99_RATIO)
+MEMORY = Figure("memory", "Basalt", peers=PEERS)
+
+
+@dataclass(frozen=True)
+class Topic:
+    title: str
+    section: str
+    # The first is the main figure. Figures with the same name are reported together.
+    figures: tuple[Figure, ...] = RATE, CPU, P50, P99
+    # A pattern for the first cell.
+    rows: str = ""
+    # The headline also has every topic among the losses.
+    is_in_headline: bool = False
+
+    def ratios(self, table: Sequence[Row]) -> dict[Verdict, dict[str, list[float]]]:
+        """Returns the ratios by their verdicts and their figures' names."""
+        judged: dict[Verdict, dict[str, list[float]]] = {verdict: {} for verdict in Verdict}
+        for figure in self.figures:
+            for cell in figure.ratios(matching(table, self.rows)):
+                verdict = judge(cell, more_is_better=figure.more_is_better)
+                judged[verdict].setdefault(figure.name, []).append(parse_ratio(cell))
+        return judged
+
+    def judge(self, table: Sequence[Row]) -> tuple[str, str]:
+        """Returns the topic's group, and the figures that put it there."""
+        judged = self.ratios(table)
+        wins, ties, losses = judged[Verdict.WIN], judged[Verdict.TIE], judged[Verdict.LOSS]
+        if not (wins or ties or losses):
+            raise BenchError(f"the table {self.section} has no figure for '{self.title}'")
+        if losses:
+            group = MIXED if wins else LOSSES
+        else:
+            group = WINS if self.figures[0].name in wins else TIES
+        always_tied = [name for name in ties if name not in wins | losses]
+        won, lost = ([describe(*figure) for figure in figures.items()] for figures in (wins, losses))
+        clauses = {"win": won, "loss": lost, "tie": always_tied}
+        parts = [f"{verdict} in {', '.join(figures)}" for verdict, figures in clauses.items() if figures]
+        if group == TIES:
+            parts.reverse()
+        if ties and not always_tied:
+            parts.append("some loads tie")
+        return group, "; ".join(parts)
+
+
+def rate(column: str, *peers: str) -> Figure:
+    return replace(RATE, column=column, peers=peers)
+
+
+def cpu(column: str, *peers: str) -> Figure:
+    return replace(CPU, column=column, peers=peers)
+
+
+POGOCACHE = rate("rate ratio to pogocache"), cpu("CPU ratio to pogocache")
+SLOW_LINK = (
+    rate("Basalt, compressing: MB/s", "Redis: MB/s", "Valkey: MB/s"),
+    Figure("CPU against no compression", "CPU: compressing / plain"),
+)
+PIPELINED_GROUP = (
+    replace(rate("durability quorum", "Redis, WAIT pipelined"), rows="thousand"),
+    replace(cpu("durability quorum", "Redis, WAIT pipelined"), rows="CPU"),
+)
+CLUSTER_GROWTH = (
+    Figure("time", "seconds", peers=("Valkey: seconds",)),
+    Figure("wait", "longest wait, ms", peers=("Valkey: longest wait, ms",)),
+)
+TIER_READS = rate("rate ratio to extstore"), cpu("CPU µs", "extstore: CPU µs")
+TIER_LATENCY = (replace(P99, column="p99: loaded / idle node"),)
+NO_CONTROLS = "^(?!.*(hot readers|warm edits))"
+TIER_FULL = (
+    Figure("miss ratio", "Basalt", peers=("extstore",), rows="miss ratio"),
+    Figure("memory", "Basalt", peers=("extstore",), rows=PEAK_MEMORY),
+    Figure("file use", "Basalt", more_is_better=True, peers=("extstore",), rows="share of the file"),
+)
+TOPICS = (
+    Topic("1 SET to 10 GETs, 50 connections", "throughput", rows="50 connections", is_in_headline=True),
+    Topic("1 SET to 10 GETs, 200 connections", "throughput", rows="200 connections", is_in_headline=True),
+    Topic("1 SET to 10 GETs, against pogocache", "throughput", POGOCACHE, is_in_headline=True),
+    Topic("MGET, MSET, EVAL and MULTI", "loads", is_in_headline=True),
+    Topic("MGET, MSET, EVAL and MULTI on two shards", "loads", (cpu("two shards: CPU ratio"),)),
+    Topic("GET and SET without pipelines", "unpipelined"),
+    Topic("20 million keys", "many-keys"),
+    Topic("SET of 16 to 300 KB", "large-values", rows="KB"),
+    Topic("SET of 1 to 6 MB", "large-values", rows="MB", is_in_headline=True),
+    Topic("New connections and TLS handshakes", "connections"),
+    Topic("Synced SET (`appendfsync always`)", "always", rows="always", is_in_headline=True),
+    Topic("Synced SET on a slow disk", "always", rows="2 ms"),
+    Topic("A light client beside heavy ones", "latency", (replace(P99, column="p99 ratio to Redis"),)),
+    Topic("Memory per key", "memory", (MEMORY,), is_in_headline=True),
+    Topic("Pipelines from a cheap generator", "second-cpu"),
+    Topic("Two shards, against one", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
+    Topic("Two shards, against two processes", "second-cpu", (rate("rate: two shards / two processes"),)),
+    Topic("The balancer, against a fixed shard count", "second-cpu", (rate("rate: default / better fixed count"),)),
+    Topic("Two shards, against two I/O threads", "two-threads"),
+    Topic("SET with a replica", "replica"),
+    Topic("A replica applies a backlog", "apply", (RATE, rate("two shards: rate ratio"))),
+    Topic("Compressed replication", "slow-link", SLOW_LINK),
+    Topic("Full sync, and return from a partition", "catch-up", (Figure("time", "Basalt", peers=PEERS),)),
+    Topic("SET in a group, 50 clients", "quorum", rows="group, .*peak", is_in_headline=True),
+    Topic("SET in a group, one client or 1 ms of delay", "quorum", rows="one client|delay", is_in_headline=True),
+    Topic("Pipelined SET in a group, against Redis", "groups", PIPELINED_GROUP),
+    Topic("Resharding, against Valkey", "cluster-growth", CLUSTER_GROWTH),
+    Topic("SET into a full cache", "evicting", (CPU, cpu("two shards: CPU ratio"))),
+    Topic("Tier reads, against memcached", "tier-reads", TIER_READS),
+    Topic("A full tier, against memcached", "tier-full", TIER_FULL),
+    Topic("Hot GETs beside disk reads, against an idle node", "tier-latency", TIER_LATENCY, rows=NO_CONTROLS),
+    Topic("JSON and Bloom commands", "module-commands", (cpu("CPU ratio to Redis"),)),
+    Topic("Memory per JSON document", "module-memory", (replace(MEMORY, peers=("Redis",)),)),
+)
