@@ -12,4 +12,5 @@ if [ ! -e "$packages/complete" ]; then
 fi
 PYTHONPATH=$packages python3 -B bench/test_sweep.py
 python3 -B bench/test_ratios.py
+python3 -B bench/test_pages.py
 PYTHONPATH=$packages exec python3 tests/deploy/schemas.py "$packages"

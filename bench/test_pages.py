@@ -1,0 +1,112 @@
+"""Tests how the summary, the headline, the plot and the captions follow from the tables."""
+
+import re
+import tempfile
+import unittest
+from dataclasses import replace
+from pathlib import Path
+
+from harness.captions import Origin
+from harness.pages import ROOT, Pages, Table, read_tables, split
+from harness.programs import BenchError
+from harness.summary import LOSSES, MIXED, TIES, TOPICS, WINS, Figure, Topic, matching
+
+HIGH, LEVEL, LOW = "1.20 (1.10-1.30)", "1.05 (0.90-1.10) tie", "0.97 (0.96-0.98)"
+
+
+def judge(*loads: tuple[str, str]) -> tuple[str, str]:
+    return Topic("", "").judge([{"load": "", "rate ratio": rate, "CPU ratio": cpu} for rate, cpu in loads])
+
+
+def judge_seconds(basalt: str, redis: str, valkey: str) -> tuple[str, str]:
+    topic = Topic("", "", (Figure("time", "Basalt", peers=("Redis", "Valkey")),))
+    return topic.judge([{"case": "", "Basalt": basalt, "Redis": redis, "Valkey": valkey}])
+
+
+class Verdicts(unittest.TestCase):
+    def test_a_higher_rate_wins_and_a_higher_cost_loses(self) -> None:
+        self.assertEqual(judge((HIGH, LOW)), (WINS, "win in rate 1.20, CPU 0.97"))
+        self.assertEqual(judge((LOW, HIGH)), (LOSSES, "loss in rate 0.97, CPU 1.20"))
+
+    def test_a_tie_in_the_main_figure_is_no_win(self) -> None:
+        self.assertEqual(judge((LEVEL, LOW)), (TIES, "tie in rate; win in CPU 0.97"))
+
+    def test_wins_do_not_hide_a_loss(self) -> None:
+        loads = (HIGH, ""), ("2.00 (1.90-2.10)", ""), (LEVEL, ""), (LOW, "")
+        self.assertEqual(judge(*loads), (MIXED, "win in rate 1.20-2.00; loss in rate 0.97; some loads tie"))
+
+    def test_amounts_tie_within_a_tenth_of_the_better_peer(self) -> None:
+        self.assertEqual(judge_seconds("11", "10", "50"), (TIES, "tie in time"))
+        self.assertEqual(judge_seconds("12", "50", "10"), (LOSSES, "loss in time 1.20"))
+
+    def test_a_failed_run_loses(self) -> None:
+        self.assertEqual(judge_seconds("9", "failed", "over 120"), (WINS, "win in time (the peers fail a run)"))
+        self.assertEqual(judge_seconds("failed", "9", "failed"), (LOSSES, "loss in time (Basalt fails a run)"))
+        self.assertEqual(judge_seconds("0.0", "9", "9"), (WINS, "win in time 0.00"))
+
+
+class Publishing(unittest.TestCase):
+    """Works on a copy of the real pages."""
+
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = Path(folder.name)
+        self.pages = Pages(self.folder)
+
+    def tables(self) -> dict[str, Table]:
+        return read_tables(self.pages.figures.read_text())
+
+    def test_the_committed_pages_agree_with_their_tables(self) -> None:
+        self.pages.publish({})
+        for file in self.pages.front, self.pages.figures, self.pages.plot:
+            committed = ROOT / file.relative_to(self.folder)
+            self.assertTrue(file.read_text() == committed.read_text(), f"{committed}: run bench/report.py --refresh")
+
+    def test_the_summary_judges_every_ratio(self) -> None:
+        judged, tables = set(), self.tables()
+        for topic in TOPICS:
+            for row in matching(tables[topic.section].rows, topic.rows):
+                judged |= {(topic.section, str(row), figure.column) for figure in topic.figures}
+        for name, table in tables.items():
+            for row in table.rows:
+                is_control = row.get("other clients") in ("50 hot readers", "warm edits")
+                for column, cell in row.items():
+                    if cell and not is_control and re.search(r"\bratio\b| / ", column):
+                        self.assertTrue((name, str(row), column) in judged, f"no topic has '{column}' of {row}")
+
+    def test_a_new_loss_reaches_the_summary_the_headline_and_the_plot(self) -> None:
+        table = self.tables()["connections"]
+        rows = [row | {"rate ratio": "0.12 (0.11-0.13)", "CPU ratio": HIGH} for row in table.rows]
+        self.pages.publish({"connections": replace(table, rows=rows)})
+        for page, name in (self.pages.figures, "summary"), (self.pages.front, "headline"):
+            self.assertRegex(split(page.read_text(), name)[1].partition(LOSSES)[2], "connections.*loss in rate 0.12")
+        self.assertIn(">0.12 loss<", self.pages.plot.read_text())
+
+    def test_a_table_without_its_figures_changes_no_page(self) -> None:
+        before = self.tables()
+        with self.assertRaises(BenchError):
+            self.pages.publish({"always": replace(before["always"], rows=[{"load": "renamed"}])})
+        self.assertEqual(self.tables(), before)
+
+    def test_each_table_keeps_its_origin_until_it_is_renewed(self) -> None:
+        expected = self.tables()
+        for name, table in expected.items():
+            origin = Origin("64 CPUs (new), Linux 9.9", dict.fromkeys(table.caption.origin.versions, "99.0.0"))
+            expected[name] = replace(table, caption=replace(table.caption, origin=origin))
+            self.pages.publish({name: expected[name]})
+            self.assertEqual(self.tables(), expected)
+        page = self.pages.figures.read_text()
+        self.assertEqual((page.count("Measured on"), page.count("†")), (1, 0))
+
+    def test_another_version_of_a_peer_is_stated(self) -> None:
+        table = self.tables()["memory"]
+        origin = replace(table.caption.origin, versions=table.caption.origin.versions | {"Redis": "99.0.0"})
+        self.pages.publish({"memory": replace(table, caption=replace(table.caption, origin=origin))})
+        page = self.pages.figures.read_text()
+        self.assertIn(origin.sentence(), split(page, "memory")[1])
+        self.assertIn("(#memory-per-key) †", page)
+
+
+if __name__ == "__main__":
+    unittest.main()
