@@ -64,7 +64,6 @@ def describe(name: str, ratios: Sequence[float]) -> str:
 
 RATE, CPU = Figure("rate", RATE_RATIO, more_is_better=True), Figure("CPU", CPU_RATIO)
 P50, P99 = Figure("latency", P50_RATIO), Figure("latency", P99_RATIO)
-MEMORY = Figure("memory", "Basalt", peers=PEERS)
 
 
 @dataclass(frozen=True)
@@ -117,6 +116,10 @@ def cpu(column: str, *peers: str) -> Figure:
 
 
 POGOCACHE = rate("rate ratio to pogocache"), cpu("CPU ratio to pogocache")
+KEY_MEMORY = (
+    Figure("overhead of a string", "Basalt", peers=PEERS, rows="string"),
+    Figure("size of a small hash", "Basalt", peers=PEERS, rows="hash"),
+)
 SLOW_LINK = (
     rate("Basalt, compressing: MB/s", "Redis: MB/s", "Valkey: MB/s"),
     Figure("CPU against no compression", "CPU: compressing / plain"),
@@ -151,7 +154,7 @@ TOPICS = (
     Topic("Synced SET (`appendfsync always`)", "always", rows="always", is_in_headline=True),
     Topic("Synced SET on a slow disk", "always", rows="2 ms"),
     Topic("A light client beside heavy ones", "latency", (replace(P99, column="p99 ratio to Redis"),)),
-    Topic("Memory per key", "memory", (MEMORY,), is_in_headline=True),
+    Topic("Memory per key", "memory", KEY_MEMORY, is_in_headline=True),
     Topic("Pipelines from a cheap generator", "second-cpu"),
     Topic("Two shards, against one", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
     Topic("Two shards, against two processes", "second-cpu", (rate("rate: two shards / two processes"),)),
@@ -170,5 +173,5 @@ TOPICS = (
     Topic("A full tier, against memcached", "tier-full", TIER_FULL),
     Topic("Hot GETs beside disk reads, against an idle node", "tier-latency", TIER_LATENCY, rows=NO_CONTROLS),
     Topic("JSON and Bloom commands", "module-commands", (cpu("CPU ratio to Redis"),)),
-    Topic("Memory per JSON document", "module-memory", (replace(MEMORY, peers=("Redis",)),)),
+    Topic("Memory per JSON document", "module-memory", (Figure("size", "Basalt", peers=("Redis",)),)),
 )
