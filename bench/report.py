@@ -45,7 +45,7 @@ from harness import applying, ceilings, comparisons, everyday, second_core
 from harness.captions import Caption, Origin
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
 from harness.layouts import LAYOUTS, Layout, columns
-from harness.loads import MIXED, Generator
+from harness.loads import GET, MIXED, Generator
 from harness.network import absences, streams, syncs
 from harness.pages import ROOT, Pages, Table
 from harness.programs import (
@@ -198,10 +198,10 @@ def throughput(run: Run) -> list[Row]:
 
 
 def loads(run: Run) -> list[Row]:
-    """MGET, MSET, EVAL and MULTI, by default and with two shards"""
+    """pipelined GET, MGET, MSET, EVAL and MULTI, by default and with two shards"""
     setups = [Setup(run.build), Setup(run.build, 2), *run.peers(*REDIS_AND_VALKEY)]
     bench, rows = run.bench(13, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY), []
-    for load in MULTI_KEY_LOADS:
+    for load in GET, *MULTI_KEY_LOADS:
         default, two, *others = bench.measure(load, setups)
         rows.append(
             {
@@ -239,13 +239,13 @@ def many_keys(run: Run) -> list[Row]:
 
 
 def replica(run: Run) -> list[Row]:
-    """unpipelined SET with a replica"""
+    """unpipelined SET with a replica, by default and with two shards"""
     return list(everyday.replica(run.beside_peers()))
 
 
 def always(run: Run) -> list[Row]:
     """`appendfsync always` on the disk of TMPDIR, also with 2 ms more per sync"""
-    return list(everyday.always(run.beside_peers(7)))
+    return list(everyday.always(run.beside_peers()))
 
 
 def quorum(run: Run) -> list[Row]:
@@ -254,7 +254,7 @@ def quorum(run: Run) -> list[Row]:
 
 
 def large_values(run: Run) -> list[Row]:
-    """SET of 16 KB to 6 MB"""
+    """SET of 16 KB to 6 MB, also into a full cache"""
     bench = run.beside_peers(5)
     # These rounds have a size instead of a length.
     run.settings.pop()

@@ -149,7 +149,10 @@ def many_keys(bench: Bench, keys: int) -> Iterator[Row]:
 
 
 def replica(bench: Bench) -> Iterator[Row]:
-    return at_all_paces(bench, REPLICATED_SET, [replace(setup, has_replica=True) for setup in contenders(bench)])
+    setups = [replace(setup, has_replica=True) for setup in contenders(bench)]
+    yield from at_all_paces(bench, REPLICATED_SET, setups)
+    two_shards = [replace(it, threads=2) if it.program.kind is Kind.BASALT else it for it in setups]
+    yield from in_turns(bench, replace(REPLICATED_SET, name="SET on two shards with one replica"), two_shards)
 
 
 def always(bench: Bench) -> Iterator[Row]:

@@ -49,7 +49,7 @@ def unpipelined(rows: list[Row]) -> list[Row]:
 
 def large_values(rows: list[Row]) -> list[Row]:
     rows = [row | {"load": row["load"].removesuffix(", pipeline 1")} for row in rows]
-    return columns(rows, "load", *RATE_AND_CPU, P99_RATIO)
+    return columns(rows, "load", *RATE_AND_CPU, P50_RATIO, P99_RATIO)
 
 
 def connections(rows: list[Row]) -> list[Row]:
@@ -108,7 +108,7 @@ def groups(rows: list[Row]) -> list[Row]:
 def cluster_growth(rows: list[Row]) -> list[Row]:
     def beside(ours: Row, valkey: Row) -> Row:
         table_row = {"groups": ours["shards"], "writes/s per group": ours["writes/s"]}
-        for figure in "seconds", "longest wait, ms", "lost writes":
+        for figure in "seconds", "CPU seconds", "longest wait, ms", "lost writes":
             table_row |= {figure: ours[figure], f"Valkey: {figure}": valkey[figure]}
         return table_row
 
@@ -185,6 +185,7 @@ def module_waits(rows: list[Row]) -> list[Row]:
 class Layout:
     arrange: Callable[[list[Row]], list[Row]] = list
     # A pattern for the loads that are not measured, because another table has them or they repeat another row's result.
+    # Never omit a load that a peer wins.
     omitted: str = ""
 
     def loads(self) -> list[re.Pattern[str]]:
@@ -205,21 +206,21 @@ LAYOUTS = {
     "loads": Layout(),
     "unpipelined": Layout(unpipelined, omitted="1 SET to 10 GETs"),
     "many-keys": Layout(select("load", "active shards", *RATE_AND_CPU), omitted="peak|one client"),
-    "large-values": Layout(large_values, omitted="full cache"),
+    "large-values": Layout(large_values),
     "connections": Layout(connections),
-    "always": Layout(unpipelined, omitted="80 %"),
+    "always": Layout(unpipelined),
     "latency": Layout(),
     "memory": Layout(memory),
     "second-cpu": Layout(select("load", *SECOND_CPU_COLUMNS), omitted="MGET"),
     "two-threads": Layout(select("load", *RATE_AND_CPU), omitted="MGET"),
     "serial": Layout(select("load", "stage", "ceiling, million/s", "shards to reach it")),
     "visits": Layout(visits),
-    "replica": Layout(unpipelined, omitted="80 %"),
+    "replica": Layout(unpipelined),
     "apply": Layout(apply),
     "slow-link": Layout(slow_link),
     "catch-up": Layout(catch_up),
     "failover": Layout(),
-    "quorum": Layout(unpipelined, omitted="80 %"),
+    "quorum": Layout(unpipelined),
     "groups": Layout(groups),
     "cluster-growth": Layout(cluster_growth),
     "evicting": Layout(evicting),

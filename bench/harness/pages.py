@@ -32,10 +32,10 @@ PANELS = (
 PLOTTED = {
     "throughput": "",
     "loads": "",
-    "large-values": "1 MB",
+    "large-values": "1 MB$",
     "connections": "GET",
     "always": "always, (peak|one client)",
-    "replica": ", (peak|one client)",
+    "replica": "SET with one replica, (peak|one client)",
     "quorum": "group, (peak|one client)",
 }
 

@@ -130,6 +130,7 @@ PIPELINED_GROUP = (
 )
 CLUSTER_GROWTH = (
     Figure("time", "seconds", peers=("Valkey: seconds",)),
+    cpu("CPU seconds", "Valkey: CPU seconds"),
     Figure("wait", "longest wait, ms", peers=("Valkey: longest wait, ms",)),
 )
 TIER_READS = rate("rate ratio to extstore"), cpu("CPU µs", "extstore: CPU µs")
@@ -144,8 +145,8 @@ TOPICS = (
     Topic("1 SET to 10 GETs, 50 connections", "throughput", rows="50 connections", is_in_headline=True),
     Topic("1 SET to 10 GETs, 200 connections", "throughput", rows="200 connections", is_in_headline=True),
     Topic("1 SET to 10 GETs, against pogocache", "throughput", POGOCACHE, is_in_headline=True),
-    Topic("MGET, MSET, EVAL and MULTI", "loads", is_in_headline=True),
-    Topic("MGET, MSET, EVAL and MULTI on two shards", "loads", (cpu("two shards: CPU ratio"),)),
+    Topic("Pipelined GET, MGET, MSET, EVAL and MULTI", "loads", is_in_headline=True),
+    Topic("GET, MGET, MSET, EVAL and MULTI on two shards", "loads", (cpu("two shards: CPU ratio"),)),
     Topic("GET and SET without pipelines", "unpipelined"),
     Topic("20 million keys", "many-keys"),
     Topic("SET of 16 to 300 KB", "large-values", rows="KB"),
@@ -164,14 +165,14 @@ TOPICS = (
     Topic("A replica applies a backlog", "apply", (RATE, rate("two shards: rate ratio"))),
     Topic("Compressed replication", "slow-link", SLOW_LINK),
     Topic("Full sync, and return from a partition", "catch-up", (Figure("time", "Basalt", peers=PEERS),)),
-    Topic("SET in a group, 50 clients", "quorum", rows="group, .*peak", is_in_headline=True),
+    Topic("SET in a group, 50 clients, against `WAIT`", "quorum", rows="group, .*peak", is_in_headline=True),
     Topic("SET in a group, one client or 1 ms of delay", "quorum", rows="one client|delay", is_in_headline=True),
-    Topic("Pipelined SET in a group, against Redis", "groups", PIPELINED_GROUP),
+    Topic("Pipelined SET in a group, against Redis with `WAIT`", "groups", PIPELINED_GROUP),
     Topic("Resharding, against Valkey", "cluster-growth", CLUSTER_GROWTH),
-    Topic("SET into a full cache", "evicting", (CPU, cpu("two shards: CPU ratio"))),
+    Topic("Small SET into a full cache", "evicting", (CPU, cpu("two shards: CPU ratio"))),
     Topic("Tier reads, against memcached", "tier-reads", TIER_READS),
     Topic("A full tier, against memcached", "tier-full", TIER_FULL),
     Topic("Hot GETs beside disk reads, against an idle node", "tier-latency", TIER_LATENCY, rows=NO_CONTROLS),
-    Topic("JSON and Bloom commands", "module-commands", (cpu("CPU ratio to Redis"),)),
+    Topic("HGET, JSON and Bloom commands", "module-commands", (cpu("CPU ratio to Redis"),)),
     Topic("Memory per JSON document", "module-memory", (Figure("size", "Basalt", peers=("Redis",)),)),
 )
