@@ -9,40 +9,47 @@ from pathlib import Path
 from harness.captions import Origin
 from harness.pages import ROOT, Pages, Table, read_tables, split
 from harness.programs import BenchError
-from harness.summary import LOSSES, MIXED, TIES, TOPICS, WINS, Figure, Topic, matching
+from harness.summary import LOSS, MIXED, TIE, TOPICS, WIN, Figure, Judgement, Topic, matching
+from harness.tables import Row, parse_table
 
 HIGH, LEVEL, LOW = "1.20 (1.10-1.30)", "1.05 (0.90-1.10) tie", "0.97 (0.96-0.98)"
+RATIO = re.compile(r"[\d.]+ \([\d.]+-[\d.]+\)( tie)?")
+SCREEN_LINES = 45
 
 
-def judge(*loads: tuple[str, str]) -> tuple[str, str]:
+def judge(*loads: tuple[str, str]) -> Judgement:
     return Topic("", "").judge([{"load": "", "rate ratio": rate, "CPU ratio": cpu} for rate, cpu in loads])
 
 
-def judge_seconds(basalt: str, redis: str, valkey: str) -> tuple[str, str]:
+def judge_seconds(basalt: str, redis: str, valkey: str) -> Judgement:
     topic = Topic("", "", (Figure("time", "Basalt", peers=("Redis", "Valkey")),))
     return topic.judge([{"case": "", "Basalt": basalt, "Redis": redis, "Valkey": valkey}])
 
 
 class Verdicts(unittest.TestCase):
     def test_a_higher_rate_wins_and_a_higher_cost_loses(self) -> None:
-        self.assertEqual(judge((HIGH, LOW)), (WINS, "win in rate 1.20, CPU 0.97"))
-        self.assertEqual(judge((LOW, HIGH)), (LOSSES, "loss in rate 0.97, CPU 1.20"))
+        self.assertEqual(judge((HIGH, LOW)), Judgement(WIN, better="rate 1.20, CPU 0.97"))
+        self.assertEqual(judge((LOW, HIGH)), Judgement(LOSS, worse="rate 0.97, CPU 1.20"))
 
     def test_a_tie_in_the_main_figure_is_no_win(self) -> None:
-        self.assertEqual(judge((LEVEL, LOW)), (TIES, "tie in rate; win in CPU 0.97"))
+        self.assertEqual(judge((LEVEL, LOW)), Judgement(TIE, better="CPU 0.97", tied="rate"))
+
+    def test_a_win_needs_most_rows(self) -> None:
+        self.assertEqual(judge((HIGH, ""), (LEVEL, "")).group, TIE)
+        self.assertEqual(judge((HIGH, ""), (HIGH, ""), (LEVEL, "")).group, WIN)
 
     def test_wins_do_not_hide_a_loss(self) -> None:
         loads = (HIGH, ""), ("2.00 (1.90-2.10)", ""), (LEVEL, ""), (LOW, "")
-        self.assertEqual(judge(*loads), (MIXED, "win in rate 1.20-2.00; loss in rate 0.97; some loads tie"))
+        self.assertEqual(judge(*loads), Judgement(MIXED, "rate 1.20-2.00", "rate 0.97", "rate"))
 
     def test_amounts_tie_within_a_tenth_of_the_better_peer(self) -> None:
-        self.assertEqual(judge_seconds("11", "10", "50"), (TIES, "tie in time"))
-        self.assertEqual(judge_seconds("12", "50", "10"), (LOSSES, "loss in time 1.20"))
+        self.assertEqual(judge_seconds("11", "10", "50"), Judgement(TIE, tied="time"))
+        self.assertEqual(judge_seconds("12", "50", "10"), Judgement(LOSS, worse="time 1.20"))
 
     def test_a_failed_run_loses(self) -> None:
-        self.assertEqual(judge_seconds("9", "failed", "over 120"), (WINS, "win in time (the peers fail a run)"))
-        self.assertEqual(judge_seconds("failed", "9", "failed"), (LOSSES, "loss in time (Basalt fails a run)"))
-        self.assertEqual(judge_seconds("0.0", "9", "9"), (WINS, "win in time 0.00"))
+        self.assertEqual(judge_seconds("9", "failed", "over 120"), Judgement(WIN, "time (the peers fail a run)"))
+        self.assertEqual(judge_seconds("failed", "9", "failed"), Judgement(LOSS, worse="time (Basalt fails a run)"))
+        self.assertEqual(judge_seconds("0.0", "9", "9"), Judgement(WIN, "time 0.00"))
 
 
 class Publishing(unittest.TestCase):
@@ -56,6 +63,38 @@ class Publishing(unittest.TestCase):
 
     def tables(self) -> dict[str, Table]:
         return read_tables(self.pages.figures.read_text())
+
+    def verdicts(self) -> tuple[list[Row], list[Row]]:
+        """Returns the rows of the summary and of the headline."""
+        summary = split(self.pages.figures.read_text(), "summary")[1]
+        headline = split(self.pages.front.read_text(), "headline")[1]
+        return parse_table(summary), parse_table(headline)
+
+    def test_the_summary_fits_the_first_screen(self) -> None:
+        screen = "\n".join(self.pages.figures.read_text().splitlines()[:SCREEN_LINES])
+        self.assertEqual(len(parse_table(screen)), len(TOPICS))
+
+    def test_losses_come_before_the_mixed_loads(self) -> None:
+        for rows in self.verdicts():
+            groups = [row["verdict"].strip("*") for row in rows]
+            self.assertEqual(groups, sorted(groups, key=[WIN, TIE, LOSS, MIXED].index))
+
+    def test_the_headline_quotes_absolute_figures(self) -> None:
+        table = self.tables()["throughput"]
+        self.pages.publish({"throughput": replace(table, rows=[row | {"thousand/s": "1234"} for row in table.rows])})
+        self.assertIn("1,234,000 requests/s", self.pages.front.read_text())
+
+    def test_every_verdict_can_flip(self) -> None:
+        original = self.tables()
+        for cell in HIGH, LEVEL, LOW, "1.00":
+            tables = {
+                name: replace(it, rows=[{key: RATIO.sub(cell, old) for key, old in row.items()} for row in it.rows])
+                for name, it in original.items()
+            }
+            self.pages.publish(tables)
+            summary, headline = self.verdicts()
+            self.assertEqual(len(summary), len(TOPICS))
+            self.assertEqual(*([row["verdict"] for row in rows].count("**loss**") for rows in (summary, headline)))
 
     def test_the_committed_pages_agree_with_their_tables(self) -> None:
         self.pages.publish({})
@@ -79,8 +118,9 @@ class Publishing(unittest.TestCase):
         table = self.tables()["connections"]
         rows = [row | {"rate ratio": "0.12 (0.11-0.13)", "CPU ratio": HIGH} for row in table.rows]
         self.pages.publish({"connections": replace(table, rows=rows)})
-        for page, name in (self.pages.figures, "summary"), (self.pages.front, "headline"):
-            self.assertRegex(split(page.read_text(), name)[1].partition(LOSSES)[2], "connections.*loss in rate 0.12")
+        for verdicts in self.verdicts():
+            [row] = [row for row in verdicts if "New connections" in row["load"]]
+            self.assertEqual((row["verdict"], row["worse in"]), ("**loss**", "rate 0.12, CPU 1.20"))
         self.assertIn(">0.12 loss<", self.pages.plot.read_text())
 
     def test_a_table_without_its_figures_changes_no_page(self) -> None:

@@ -7,7 +7,8 @@ from them, so they agree with the tables whichever sections were renewed.
 import re
 import shutil
 import textwrap
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,14 +16,16 @@ from .captions import Caption, common_origin, parse_caption, parse_origin
 from .layouts import CPU_RATIO, LAYOUTS, RATE_RATIO
 from .plot import Panel, plot
 from .programs import BenchError
-from .summary import GROUPS, LOSSES, TOPICS, matching
+from .ratios import RATE
+from .summary import GROUPS, LOSS, TOPICS, Judgement, Topic, matching
 from .tables import Row, format_table, parse_table
 
 ROOT = Path(__file__).resolve().parents[2]
 LINE_WIDTH = 120
 LEGEND = (
-    "Each number is Basalt's figure divided by that of Redis or Valkey, whichever is better, unless the line says "
-    "*against* what. *Rate* is throughput, *CPU* is CPU time per request, and *latency* is p50 or p99."
+    "Each number is Basalt's figure divided by that of the better of Redis and Valkey, unless the load says *against* "
+    "what. **A higher rate is better, and so is a lower CPU time, latency, duration or size.** A range spans several "
+    "variants of a load, so a figure can stand in more than one column."
 )
 PANELS = (
     Panel("Throughput (more is better)", RATE_RATIO, more_is_better=True),
@@ -76,12 +79,27 @@ def wrap(text: str) -> str:
     return textwrap.fill(text, LINE_WIDTH, break_on_hyphens=False)
 
 
+def find_row(table: Table, pattern: str) -> Row:
+    if not (rows := matching(table.rows, pattern)):
+        raise BenchError(f"the headline quotes a row '{pattern}', which its table lacks")
+    return rows[0]
+
+
+def verdict_table(lines: Sequence[tuple[str, Judgement]]) -> str:
+    """Takes each load's title. The cells have no padding, because links would make the lines twice as long."""
+    rows = [("verdict", "load", "better in", "worse in", "ties in"), ("---",) * 5]
+    for title, it in sorted(lines, key=lambda line: GROUPS.index(line[1].group)):
+        rows.append((f"**{it.group}**", title, it.better, it.worse, it.tied))
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in rows)
+
+
 class Digest:
     """Derives everything else from the tables."""
 
     def __init__(self, page: str, tables: dict[str, Table]) -> None:
         self.page, self.tables = page, tables
         self.common = common_origin([table.caption.origin for table in tables.values()])
+        self.judged: dict[Topic, Judgement] = {topic: topic.judge(tables[topic.section].rows) for topic in TOPICS}
 
     def footnotes(self, sections: Iterable[str]) -> tuple[dict[str, str], list[str]]:
         """Returns the mark of each section that lacks the common origin, and the notes that explain the marks."""
@@ -95,21 +113,41 @@ class Digest:
             notes.append(f"{mark} marks figures from {explained}.")
         return marks, notes
 
-    def verdicts(self, *, is_headline: bool) -> str:
-        judged = [(topic, *topic.judge(self.tables[topic.section].rows)) for topic in TOPICS]
-        if is_headline:
-            judged = [(it, group, text) for it, group, text in judged if it.is_in_headline or group == LOSSES]
-        marks, notes = self.footnotes([*(topic.section for topic, _, _ in judged), "failover"])
-        items: dict[str, list[str]] = {group: [] for group in GROUPS}
-        for topic, group, text in judged:
-            title = topic.title if is_headline else f"[{topic.title}](#{anchor(self.page, topic.section)})"
-            items[group].append(f"  - {title}{marks.get(topic.section, '')}: {text}")
-        lists = ["\n".join([f"- **{group}**", *own]) for group, own in items.items() if own]
-        if is_headline:
-            killed = matching(self.tables["failover"].rows, "^kill -9$")[0]["median, ms"]
-            mark = marks.get("failover", "")
-            lists.append(f"\nA group accepts writes again {killed} ms after its primary is killed{mark}.\n")
-        return "\n".join([wrap(" ".join([self.common.sentence(), *notes, LEGEND])), "", *lists])
+    def origins(self, notes: Sequence[str]) -> str:
+        return wrap(" ".join([self.common.sentence(), "The load generator ran on the same machine.", *notes]))
+
+    def summary(self) -> str:
+        """The origins come last, so that further footnotes do not push the table off the first screen."""
+        marks, notes = self.footnotes(topic.section for topic in TOPICS)
+        lines = [
+            (f"[{topic.title}](#{anchor(self.page, topic.section)}){marks.get(topic.section, '')}", judgement)
+            for topic, judgement in self.judged.items()
+        ]
+        return "\n\n".join([wrap(LEGEND), verdict_table(lines), self.origins(notes)])
+
+    def absolute_figures(self, marks: dict[str, str]) -> str:
+        def requests(load: str) -> str:
+            return f"{float(find_row(self.tables['throughput'], load)[RATE]) * 1000:,.0f}"
+
+        string = find_row(self.tables["memory"], "^string")
+        killed = find_row(self.tables["failover"], "^kill -9$")["median, ms"]
+        sentences = {
+            "throughput": f"A node serves {requests('pipeline 1, 200')} requests/s (1 SET to 10 GETs, 200 connections), "
+            f"and {requests('pipeline 16, 200')} with pipelines of 16",
+            "memory": f"A string key takes {string['Basalt']} bytes beyond its data "
+            f"(Redis {string['Redis']}, Valkey {string['Valkey']})",
+            "failover": f"A group accepts writes again {killed} ms after its primary is killed",
+        }
+        return "\n".join(f"- {sentence}{marks.get(section, '')}." for section, sentence in sentences.items())
+
+    def headline(self) -> str:
+        shown = {topic: it for topic, it in self.judged.items() if topic.is_in_headline or it.group == LOSS}
+        marks, notes = self.footnotes(["throughput", "memory", "failover", *(topic.section for topic in shown)])
+        lines = [(topic.title + marks.get(topic.section, ""), judgement) for topic, judgement in shown.items()]
+        others = Counter(it.group for topic, it in self.judged.items() if topic not in shown)
+        counts = ", ".join(f"{group}: {others[group]}" for group in GROUPS if others[group])
+        legend = wrap(f"{LEGEND} The full summary has {others.total()} more loads ({counts}).")
+        return "\n\n".join([self.absolute_figures(marks), legend, verdict_table(lines), self.origins(notes)]) + "\n"
 
     def plot(self) -> str:
         marks, notes = self.footnotes(PLOTTED)
@@ -121,7 +159,7 @@ class Digest:
         return plot(rows, PANELS, notes)
 
     def figures_page(self) -> str:
-        page = rewrite(self.page, "summary", self.verdicts(is_headline=False))
+        page = rewrite(self.page, "summary", self.summary())
         for name, table in self.tables.items():
             page = rewrite(page, name, f"{format_table(table.rows)}\n\n{table.caption.format(name, self.common)}")
         return page
@@ -143,6 +181,6 @@ class Pages:
         """Replaces these tables, and derives the rest anew. If that fails, no file changes."""
         page = self.figures.read_text()
         digest = Digest(page, read_tables(page) | renewed)
-        front = rewrite(self.front.read_text(), "headline", digest.verdicts(is_headline=True))
+        front = rewrite(self.front.read_text(), "headline", digest.headline())
         for file, text in (self.figures, digest.figures_page()), (self.front, front), (self.plot, digest.plot()):
             file.write_text(text)

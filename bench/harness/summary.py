@@ -13,7 +13,8 @@ from .programs import BenchError
 from .ratios import Verdict, judge, parse_ratio
 from .tables import Row
 
-WINS, TIES, MIXED, LOSSES = GROUPS = "Wins", "Ties", "Mixed", "Losses"
+# In the order of the summary.
+WIN, TIE, LOSS, MIXED = GROUPS = "win", "tie", "loss", "mixed"
 PEERS = "Redis", "Valkey"
 # No table shows more decimals.
 MIN_AMOUNT = 0.001
@@ -67,6 +68,16 @@ P50, P99 = Figure("latency", P50_RATIO), Figure("latency", P99_RATIO)
 
 
 @dataclass(frozen=True)
+class Judgement:
+    """A topic's group, and the figures that put it there."""
+
+    group: str
+    better: str = ""
+    worse: str = ""
+    tied: str = ""
+
+
+@dataclass(frozen=True)
 class Topic:
     title: str
     section: str
@@ -86,25 +97,18 @@ class Topic:
                 judged[verdict].setdefault(figure.name, []).append(parse_ratio(cell))
         return judged
 
-    def judge(self, table: Sequence[Row]) -> tuple[str, str]:
-        """Returns the topic's group, and the figures that put it there."""
+    def judge(self, table: Sequence[Row]) -> Judgement:
         judged = self.ratios(table)
         wins, ties, losses = judged[Verdict.WIN], judged[Verdict.TIE], judged[Verdict.LOSS]
         if not (wins or ties or losses):
             raise BenchError(f"the table {self.section} has no figure for '{self.title}'")
         if losses:
-            group = MIXED if wins else LOSSES
+            group = MIXED if wins else LOSS
         else:
-            group = WINS if self.figures[0].name in wins else TIES
-        always_tied = [name for name in ties if name not in wins | losses]
-        won, lost = ([describe(*figure) for figure in figures.items()] for figures in (wins, losses))
-        clauses = {"win": won, "loss": lost, "tie": always_tied}
-        parts = [f"{verdict} in {', '.join(figures)}" for verdict, figures in clauses.items() if figures]
-        if group == TIES:
-            parts.reverse()
-        if ties and not always_tied:
-            parts.append("some loads tie")
-        return group, "; ".join(parts)
+            main = self.figures[0].name
+            group = WIN if len(wins.get(main, [])) > len(ties.get(main, [])) else TIE
+        better, worse = (", ".join(describe(*figure) for figure in figures.items()) for figures in (wins, losses))
+        return Judgement(group, better, worse, ", ".join(ties))
 
 
 def rate(column: str, *peers: str) -> Figure:
@@ -157,10 +161,10 @@ TOPICS = (
     Topic("A light client beside heavy ones", "latency", (replace(P99, column="p99 ratio to Redis"),)),
     Topic("Memory per key", "memory", KEY_MEMORY, is_in_headline=True),
     Topic("Pipelines from a cheap generator", "second-cpu"),
-    Topic("Two shards, against one", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
-    Topic("Two shards, against two processes", "second-cpu", (rate("rate: two shards / two processes"),)),
-    Topic("The balancer, against a fixed shard count", "second-cpu", (rate("rate: default / better fixed count"),)),
-    Topic("Two shards, against two I/O threads", "two-threads"),
+    Topic("Two shards, against one shard", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
+    Topic("Two shards, against two Basalt processes", "second-cpu", (rate("rate: two shards / two processes"),)),
+    Topic("The balancer, against the better fixed shard count", "second-cpu", (rate("rate: default / better fixed count"),)),
+    Topic("Two shards, against peers with two I/O threads", "two-threads"),
     Topic("SET with a replica", "replica"),
     Topic("A replica applies a backlog", "apply", (RATE, rate("two shards: rate ratio"))),
     Topic("Compressed replication", "slow-link", SLOW_LINK),
