@@ -1,14 +1,19 @@
 """Tests how the summary, the headline, the plot and the captions follow from the tables."""
 
+import io
 import re
 import tempfile
 import unittest
+from argparse import Namespace
+from contextlib import redirect_stdout
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
+import report
 from harness.captions import Origin
 from harness.pages import ROOT, Pages, Table, read_tables, split
-from harness.programs import BenchError
+from harness.programs import BenchError, Kind, MissingError, Program
 from harness.summary import LOSS, MIXED, TIE, TOPICS, WIN, Figure, Judgement, Topic, matching
 from harness.tables import Row, parse_table
 
@@ -52,7 +57,7 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(judge_seconds("0.0", "9", "9"), Judgement(WIN, "time 0.00"))
 
 
-class Publishing(unittest.TestCase):
+class OnCopy(unittest.TestCase):
     """Works on a copy of the real pages."""
 
     def setUp(self) -> None:
@@ -70,6 +75,8 @@ class Publishing(unittest.TestCase):
         headline = split(self.pages.front.read_text(), "headline")[1]
         return parse_table(summary), parse_table(headline)
 
+
+class Publishing(OnCopy):
     def test_the_summary_fits_the_first_screen(self) -> None:
         screen = "\n".join(self.pages.figures.read_text().splitlines()[:SCREEN_LINES])
         self.assertEqual(len(parse_table(screen)), len(TOPICS))
@@ -146,6 +153,69 @@ class Publishing(unittest.TestCase):
         page = self.pages.figures.read_text()
         self.assertIn(origin.sentence(), split(page, "memory")[1])
         self.assertIn("(#memory-per-key) †", page)
+
+
+def program(kind: Kind) -> Program:
+    """Its version is unknown, so a renewed table has an origin of its own."""
+    return Program(kind.value, kind, "true")
+
+
+class SlowSections(OnCopy):
+    """Passes rows from the sections that need much time or rare programs to the pages, without measuring."""
+
+    def renew(self, name: str) -> list[Row]:
+        before = self.tables()[name].rows
+        arguments = Namespace(is_comparison=False, quick=False, rounds=None)
+        with patch("report.isolate_network"), redirect_stdout(io.StringIO()):
+            report.renew(name, [program(Kind.BASALT)], arguments, self.pages)
+        rows = self.tables()[name].rows
+        self.assertEqual(list(rows[0]), list(before[0]), "the headings have changed")
+        return rows
+
+    def test_tier_data(self) -> None:
+        rows = [
+            {"step": "fio's read", "seconds": "6.00", "MB/s": "833"},
+            {"step": "load", "seconds": "9.00", "MB/s": "556", "VmHWM, MiB": "570", "bytes per cold key": "30 (33)"},
+            {"step": "failover", "seconds": "0.30", "VmHWM, MiB": "500", "values": "verified"},
+        ]
+        with patch("report.data", return_value=rows):
+            self.assertEqual([row["bytes per cold key"] for row in self.renew("tier-data")], ["", "33", ""])
+
+    def test_tier_full(self) -> None:
+        common = {"miss ratio": "0.300", "VmHWM, MiB": "80", "refused writes": "0"}
+        rows = [
+            {"server": "Basalt"} | common | {"miss ratio": "0.150", "live": "75.0%", "written per spilled": ""},
+            {"server": "extstore"} | common | {"live": "0.0%", "evicted from RAM": "9"},
+            {"server": "Basalt, RAM only"} | common,
+        ]
+        with (
+            patch("report.full", return_value=rows),
+            patch("report.require_memcached", return_value=program(Kind.MEMCACHED)),
+        ):
+            self.renew("tier-full")
+        [row] = [row for row in self.verdicts()[0] if "A full tier" in row["load"]]
+        self.assertEqual(row["verdict"], "**win**")
+
+    def test_compression(self) -> None:
+        with (
+            patch("harness.cache.compression.capacity", return_value=[{"plain": "100", "compressed": "270"}]),
+            patch("harness.cache.compression.hot_reads", return_value=[{"off": "3.00", "on": "3.10"}]),
+        ):
+            self.assertEqual([row["keys held"] for row in self.renew("compression")], ["100", "270"])
+
+    def test_module_waits(self) -> None:
+        actions = "idle", "DEL", "UNLINK", "BGSAVE", "Basalt replica", "Redis replica", "migration"
+        with (
+            patch("modules.find_redis", return_value=program(Kind.REDIS)),
+            patch("modules.waits", return_value=[{"value": "string"} | dict.fromkeys(actions, "1.0 (2.0)")]),
+        ):
+            self.assertEqual(self.renew("module-waits")[0]["sync to Redis"], "1.0 (2.0)")
+
+    def test_a_missing_program_changes_no_page(self) -> None:
+        before = self.pages.figures.read_text()
+        with patch("report.require_memcached", side_effect=MissingError), self.assertRaises(SystemExit) as ended:
+            self.renew("tier-full")
+        self.assertEqual((ended.exception.code, self.pages.figures.read_text()), (report.MISSING, before))
 
 
 if __name__ == "__main__":
