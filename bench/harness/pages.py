@@ -132,8 +132,8 @@ class Digest:
         string = find_row(self.tables["memory"], "^string")
         killed = find_row(self.tables["failover"], "^kill -9$")["median, ms"]
         sentences = {
-            "throughput": f"A node serves {requests('pipeline 1, 200')} requests/s (1 SET to 10 GETs, 200 connections), "
-            f"and {requests('pipeline 16, 200')} with pipelines of 16",
+            "throughput": f"A node serves {requests('pipeline 1, 200')} requests/s "
+            f"(1 SET to 10 GETs, 200 connections), and {requests('pipeline 16, 200')} with pipelines of 16",
             "memory": f"A string key takes {string['Basalt']} bytes beyond its data "
             f"(Redis {string['Redis']}, Valkey {string['Valkey']})",
             "failover": f"A group accepts writes again {killed} ms after its primary is killed",

@@ -124,6 +124,7 @@ KEY_MEMORY = (
     Figure("overhead of a string", "Basalt", peers=PEERS, rows="string"),
     Figure("size of a small hash", "Basalt", peers=PEERS, rows="hash"),
 )
+BALANCER = (rate("rate: default / better fixed count"),)
 SLOW_LINK = (
     rate("Basalt, compressing: MB/s", "Redis: MB/s", "Valkey: MB/s"),
     Figure("CPU against no compression", "CPU: compressing / plain"),
@@ -163,7 +164,7 @@ TOPICS = (
     Topic("Pipelines from a cheap generator", "second-cpu"),
     Topic("Two shards, against one shard", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
     Topic("Two shards, against two Basalt processes", "second-cpu", (rate("rate: two shards / two processes"),)),
-    Topic("The balancer, against the better fixed shard count", "second-cpu", (rate("rate: default / better fixed count"),)),
+    Topic("The balancer, against the better fixed shard count", "second-cpu", BALANCER),
     Topic("Two shards, against peers with two I/O threads", "two-threads"),
     Topic("SET with a replica", "replica"),
     Topic("A replica applies a backlog", "apply", (RATE, rate("two shards: rate ratio"))),
