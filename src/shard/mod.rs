@@ -1,8 +1,9 @@
 //! A shard: one part of the keyspace, its client connections, and the path of a command through both.
 //!
 //! [`Shard`] holds the parts and passes events between them. Each part owns its state and is lent what else it needs.
-//! Work that needs several parts belongs to a *view*: a struct that borrows those parts, such as
-//! [`modes::ModeSwitch`]. `src/reference.md` lists the views. To follow a command, start at `pipeline/mod.rs`.
+//! Work that needs several parts is a method of `Shard`. It belongs to a *view*, a struct that borrows those parts,
+//! only if other views share it, or if it must be unable to run a command or close a client, like
+//! [`transactions::Transactor`]. `src/reference.md` lists the views. To follow a command, start at `pipeline/mod.rs`.
 //!
 //! One tick (`impl Service for Shard`, below):
 //! 1. `begin_tick` reads the clock, and resumes the clients and batches that waited for this tick.
@@ -30,7 +31,6 @@ mod env;
 mod failover;
 pub mod limits;
 pub(crate) mod mesh;
-mod modes;
 mod node_clock;
 pub(crate) mod pipeline;
 pub(crate) mod push;
@@ -244,7 +244,7 @@ impl Service for Shard {
                 let whole_node = self.transactor().on_checked_out(io, from, checkout);
                 self.pass_on_whole_node(io, whole_node);
             }
-            Message::CheckIn(checkout) => self.lender().on_check_in(io, checkout),
+            Message::CheckIn(checkout) => self.observed_keys().on_check_in(io, checkout),
             Message::PublicationsPending => self.publisher().on_publications_pending(io, from),
             Message::Published(batch) => self.pubsub.on_published(&self.env, &mut self.clients, batch),
             Message::InvalidationsPending => {}
@@ -295,7 +295,7 @@ impl Service for Shard {
         }
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
-        self.broadcaster().post_publications(io);
+        self.post_publications(io);
         self.cluster.post_committed(&self.env, &mut self.clients, io);
         self.pubsub.exchange.fill_inboxes(&self.env);
         let polling = poll_interval(&self.env, &self.gates, &self.metrics);
@@ -334,7 +334,7 @@ impl Service for Shard {
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
-        self.log_sender().close_log(io);
+        self.close_log(io);
     }
 
     fn stopping(&self) -> bool {
@@ -395,13 +395,13 @@ impl Shard {
     pub(crate) fn set_initial_role(&mut self, file_bytes: Option<u64>) {
         if let Some(file_bytes) = file_bytes {
             self.short_load.begin_if_small(file_bytes);
-            self.mode_switch().set_role(role::Role::Restoring);
-            self.mode_switch().set_loading(role::Loading::Blocking);
+            self.set_role(role::Role::Restoring);
+            self.set_loading(role::Loading::Blocking);
         } else {
             // Writes that arrive before the control executor has started must be logged too.
             let role = role::Role::of(&self.env.config);
             self.data.log_for_stream(self.env.config.appendonly && role == role::Role::Primary);
-            self.mode_switch().set_role(role);
+            self.set_role(role);
         }
     }
 
@@ -500,12 +500,12 @@ impl Shard {
         }
         // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
         // that shard's reply gate waits only for numbered batches.
-        let batch = self.log_sender().close_batch();
+        let batch = self.close_log_batch();
         self.invalidator().end_tick(io);
         backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
         self.pubsub.flush_subscribers(&mut self.clients, io);
         // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
-        self.log_sender().send_batch(io, batch);
+        self.send_log_batch(io, batch);
         self.announce_logged_writes(io);
         self.publish_write_refusal(io);
         self.finish_parts(io);

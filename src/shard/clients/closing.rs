@@ -39,7 +39,7 @@ impl Shard {
         let mut connection = self.clients.remove(socket)?;
         self.client_memory.release(&self.env, &mut connection.client);
         self.failover.links.close(io, &mut connection.client);
-        self.waits().end_waiting(io, &mut connection.client);
+        self.end_waiting(io, &mut connection.client);
         if let Some(number) = connection.client.block.transaction {
             self.cancel_transaction(io, number, socket);
         }
@@ -47,8 +47,8 @@ impl Shard {
             connection.client.paused_by.remove(PauseReason::OUTPUT);
             backpressure::regulate_remote_commands(&self.env, io, &mut connection.client);
         }
-        self.watcher().unwatch(io, &mut connection.client);
-        self.read_tracker().stop_tracking(io, &mut connection.client);
+        self.unwatch(io, &mut connection.client);
+        self.stop_tracking(io, &mut connection.client);
         if !connection.client.session.modes.from_primary && !connection.client.session.is_reserved() {
             self.env.shared.remove_client(self.env.id);
         }

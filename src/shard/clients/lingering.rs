@@ -37,7 +37,7 @@ struct LastOutput {
 impl Shard {
     /// Closes clients after the output that has passed the reply gate. The rest of their output is dropped.
     pub(in crate::shard) fn close_after_released_output(&mut self, io: &mut ShardIo, sockets: Vec<SocketId>) {
-        self.log_sender().close_log(io);
+        self.close_log(io);
         let mut lingering = Vec::new();
         for socket in sockets {
             match take_output_to_linger_for(&self.env, &mut self.data, &mut self.clients, socket) {

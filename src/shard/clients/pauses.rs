@@ -4,9 +4,8 @@ use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::Env;
-use crate::shard::modes::ModeSwitch;
 use crate::shard::transactions::Transactions;
+use crate::shard::{Env, Shard};
 
 /// The parameters of a CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,12 +91,12 @@ impl Pauses {
         }
     }
 
-    /// Pauses writes while a CLIENT PAUSE waits for running scripts. Follow with [`ModeSwitch::apply_holds`].
+    /// Pauses writes while a CLIENT PAUSE waits for running scripts. Follow with [`Shard::apply_holds`].
     pub(crate) fn begin_pending(&mut self) {
         self.pending += 1;
     }
 
-    /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused. Follow with [`ModeSwitch::apply_holds`].
+    /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused. Follow with [`Shard::apply_holds`].
     pub(crate) fn end_pending(&mut self) {
         self.pending -= 1;
     }
@@ -109,21 +108,21 @@ impl Pauses {
     }
 }
 
-impl ModeSwitch<'_> {
+impl Shard {
     /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
     pub(in crate::shard) fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
-        self.data.reset_expiry_mode(self.env, self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
-        self.transactions.blocked.set_timer(self.env, self.pauses);
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
     }
 
     /// Ends CLIENT PAUSE on this shard.
     pub(in crate::shard) fn unpause(&mut self) {
         self.pauses.by_client = None;
-        self.data.reset_expiry_mode(self.env, self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
-        self.slot_remover().lock_for_removal();
+        self.lock_for_removal();
         self.rounds().unpark();
         self.evictor().enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
@@ -134,14 +133,14 @@ impl ModeSwitch<'_> {
     /// Pauses or resumes writes for the given reason. As in Redis, CLIENT PAUSE and UNPAUSE do not affect this.
     pub(in crate::shard) fn hold_writes(&mut self, why: WritePauseReason, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
-        self.failover.resignation.end_drain(self.env, self.clients);
+        self.failover.resignation.end_drain(&self.env, &mut self.clients);
         self.apply_holds();
     }
 
     /// Updates the shard after the node's reasons for pausing writes have changed.
     pub(in crate::shard) fn apply_holds(&mut self) {
         if self.pauses.is_paused() {
-            self.data.reset_expiry_mode(self.env, self.pauses);
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
             self.set_gates();
         } else {
             self.unpause();

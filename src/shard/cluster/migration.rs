@@ -243,7 +243,7 @@ impl Shard {
     }
 
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
-        self.log_sender().close_log(io);
+        self.close_log(io);
         let keyspace = self.data.keyspace();
         let number = self.env.shared.sequencer.next();
         // A target may have disabled RESTORE, which carries access data. Only groups are configured like this node.
@@ -315,7 +315,7 @@ type DelayedImport = (Box<Batch>, Option<Instant>);
 
 fn report(core: &Rc<Core<Shard>>, report: Report) {
     core.with(|shard, io| {
-        shard.log_sender().close_log(io);
+        shard.close_log(io);
         send_to_control(io, ControlRequest::Migration(report));
     });
 }

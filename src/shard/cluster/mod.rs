@@ -24,7 +24,6 @@ use std::sync::Arc;
 pub(super) use checks::ScriptSlots;
 pub(super) use pubsub::is_bus_behind;
 pub(crate) use pubsub::{BusDeliveries, BusMessages};
-pub(super) use removal::SlotRemover;
 pub(crate) use removal::{await_removal, drop_slots, flush_slot};
 
 use super::data::Data;
@@ -93,7 +92,7 @@ impl ClusterPart {
 impl Shard {
     pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
-        self.slot_remover().lock_for_removal();
+        self.lock_for_removal();
         self.cluster.release_held(&self.env, &mut self.clients);
         let has_held = before.topology.group.as_ref().is_some_and(|group| !group.held.is_empty());
         if !before.has_same_slots(&self.cluster.view) || has_held {

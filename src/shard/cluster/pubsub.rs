@@ -30,8 +30,7 @@ use crate::shard::limits::{
 };
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
-use crate::shard::push::Broadcaster;
-use crate::shard::{Env, Message, Notice, ShardIo, post_notice, send_to_control};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo, post_notice, send_to_control};
 use crate::slots::slot_of;
 
 /// The messages published in this tick.
@@ -171,11 +170,11 @@ pub(crate) fn is_bus_behind(gates: Gates, io: &ShardIo) -> bool {
     gates.cluster && io.untaken(CONTROL) > MAX_BUS_MESSAGES_IN_FLIGHT
 }
 
-impl Broadcaster<'_> {
+impl Shard {
     /// Delivers messages from other nodes to the subscribers on all shards.
     pub(in crate::shard) fn on_bus_messages(&mut self, io: &mut ShardIo, batch: &Arc<BusMessages>) {
         for Publication { is_sharded, channel, message } in &batch.messages {
-            self.pubsub.receive_announcements(self.env);
+            self.pubsub.receive_announcements(&self.env);
             self.publisher().publish_now(
                 io,
                 if *is_sharded { Kind::ShardChannel } else { Kind::Channel },

@@ -30,10 +30,8 @@ use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
-use crate::shard::pipeline::admission::Gates;
-use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::role::Role;
-use crate::shard::transactions::{Transactions, Waiter};
+use crate::shard::transactions::Waiter;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
 use crate::slots::{SlotSet, implicit_slots};
 use crate::transaction::locks::{Claims, Mode, Ticket};
@@ -165,7 +163,7 @@ pub(crate) async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
             let (sender, done) = core.tasks.oneshot();
             core.with(|shard, io| {
                 shard.cluster.removal.waiting.push(sender);
-                shard.slot_remover().begin_removal(io, &slots);
+                shard.begin_removal(io, &slots);
             });
             done.await;
         })
@@ -253,21 +251,10 @@ impl ClusterPart {
     }
 }
 
-/// Begins the removal of lost slots, and requests the lock for each of its steps.
-pub(in crate::shard) struct SlotRemover<'a> {
-    pub env: &'a Env,
-    pub gates: &'a mut Gates,
-    pub data: &'a mut Data,
-    pub transactions: &'a mut Transactions,
-    pub pauses: &'a Pauses,
-    pub cluster: &'a mut ClusterPart,
-    pub metrics: &'a mut Metrics,
-}
-
-impl SlotRemover<'_> {
+impl Shard {
     /// Starts removing this shard's keys of these slots.
     pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
-        self.cluster.hide_foreign_slots(self.data, slots);
+        self.cluster.hide_foreign_slots(&mut self.data, slots);
         let removal = &mut self.cluster.removal;
         let keyspace = self.data.keyspace();
         let added = slots.difference(&removal.pending).intersection(keyspace.slots());
@@ -292,19 +279,17 @@ impl SlotRemover<'_> {
 
     /// Requests the all-keys lock for the next slot removal step, even if a long script holds keys.
     pub(in crate::shard) fn queue_removal_step(&mut self) {
-        if self.cluster.removal.state == State::Unlocked && may_remove(self.env, self.pauses) {
+        if self.cluster.removal.state == State::Unlocked && may_remove(&self.env, &self.pauses) {
             self.cluster.removal.state = State::Locking;
             self.transactions.locks.acquire(
-                self.gates,
+                &mut self.gates,
                 &mut self.metrics.stats.counters,
                 &Claims::all(Mode::Exclusive),
                 Waiter::SlotRemoval,
             );
         }
     }
-}
 
-impl Shard {
     /// Advances the background removal. Called once per tick.
     #[cold]
     pub(in crate::shard) fn advance_removal(&mut self, io: &mut ShardIo) {
@@ -314,7 +299,7 @@ impl Shard {
         }
         self.cluster.removal.announce_pending(&self.env, &self.pauses, &mut self.data);
         if self.gates.writers_wait.is_none() {
-            self.slot_remover().lock_for_removal();
+            self.lock_for_removal();
             self.run_granted(io);
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
@@ -333,12 +318,6 @@ impl Shard {
         } else if self.gates.writers_wait.is_some() {
             io.poll_soon();
         }
-    }
-
-    #[inline]
-    pub(in crate::shard) fn slot_remover(&mut self) -> SlotRemover<'_> {
-        let Shard { env, gates, data, transactions, pauses, cluster, metrics, .. } = self;
-        SlotRemover { env, gates, data, transactions, pauses, cluster, metrics }
     }
 }
 

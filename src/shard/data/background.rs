@@ -243,7 +243,7 @@ impl Shard {
         self.sweep_clients(io);
         self.evictor().maintain();
         self.end_disconnected_blocked_clients(io);
-        self.read_tracker().maintain_tracking_table();
+        self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
         reconfigure::follow_memory_limit(&self.env);
         reconfigure::follow_cpu_quota(&self.env, &mut self.coordinator);

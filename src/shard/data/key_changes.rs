@@ -22,8 +22,8 @@ use crate::transaction::checkout::CheckOut;
 /// The client whose command made a change: its shard and its socket there.
 pub(crate) type Author = (ExecutorId, SocketId);
 
-/// The shard's keys, with the parts that observe their changes. Runs the key-change hooks, and makes the changes that
-/// no data command makes, such as active expiry and flushes.
+/// The shard's keys, with the parts that observe their changes. Runs the key-change hooks, lends keys to other shards,
+/// and makes the changes that no data command makes, such as active expiry and flushes.
 pub(in crate::shard) struct ObservedKeys<'a> {
     pub env: &'a Env,
     pub gates: &'a mut Gates,

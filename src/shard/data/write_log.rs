@@ -16,10 +16,6 @@ use crate::session::table::ClientTable;
 use crate::shard::control::WaitFor;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::pipeline::admission::Gates;
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::pubsub::PubSub;
-use crate::shard::push::tracking::{Invalidator, Tracking};
-use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotSet;
 
@@ -176,26 +172,14 @@ impl Data {
     }
 }
 
-/// Closes log batches and sends them to the control executor, after the pushes that must precede them.
-pub(in crate::shard) struct LogSender<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    clients: &'a mut ClientTable,
-    pubsub: &'a mut PubSub,
-    tracking: &'a mut Tracking,
-    metrics: &'a mut Metrics,
-}
-
-impl LogSender<'_> {
+impl Shard {
     /// Sends the pending tracking invalidations and closes the log batch. Must be called before this shard sends any
     /// other message or reply that reveals a write.
     #[inline]
     pub(in crate::shard) fn close_log(&mut self, io: &mut ShardIo) {
         // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
-        let batch = self.close_batch();
-        self.send_batch(io, batch);
+        let batch = self.close_log_batch();
+        self.send_log_batch(io, batch);
     }
 
     /// Logs a PING with `marker` in a batch of its own, before the writes that a barrier holds back.
@@ -205,23 +189,23 @@ impl LogSender<'_> {
             log.set_enabled(true);
             log.enter(1, |batch| batch.words(0, &[b"PING", marker.as_bytes()]));
             let batch = log.close(&self.env.shared.sequencer);
-            self.send_batch(io, batch);
+            self.send_log_batch(io, batch);
         }
     }
 
-    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Self::send_batch`].
+    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Self::send_log_batch`].
     #[inline]
-    pub(in crate::shard) fn close_batch(&mut self) -> Option<Box<LogBatch>> {
-        let mut batch = self.data.close_batch(self.env)?;
-        self.transactions.locks.incoming.keep_writes_before_bundles(self.env, &mut batch);
+    pub(in crate::shard) fn close_log_batch(&mut self) -> Option<Box<LogBatch>> {
+        let mut batch = self.data.close_batch(&self.env)?;
+        self.transactions.locks.incoming.keep_writes_before_bundles(&self.env, &mut batch);
         Some(batch)
     }
 
     /// Sends the pending tracking invalidations and publications, and then a closed log batch to the control executor.
     #[inline]
-    pub(in crate::shard) fn send_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
+    pub(in crate::shard) fn send_log_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
         self.invalidator().post(io);
-        self.pubsub.exchange.fill_inboxes(self.env);
+        self.pubsub.exchange.fill_inboxes(&self.env);
         let Some(mut batch) = batch else { return };
         batch.clients = self.clients.flush_count();
         batch.first_client = self.clients.first_to_flush().unwrap_or(0);
@@ -250,18 +234,5 @@ impl LogSender<'_> {
     pub(in crate::shard) fn wait_target_for_all_writes(&mut self, io: &mut ShardIo) -> WaitFor {
         self.close_log(io);
         WaitFor::Number(self.env.shared.sequencer.next())
-    }
-
-    #[inline]
-    fn invalidator(&mut self) -> Invalidator<'_> {
-        Invalidator { tracking: self.tracking, env: self.env, clients: self.clients }
-    }
-}
-
-impl Shard {
-    #[inline]
-    pub(in crate::shard) fn log_sender(&mut self) -> LogSender<'_> {
-        let Shard { env, gates, data, transactions, clients, pubsub, tracking, metrics, .. } = self;
-        LogSender { env, gates, data, transactions, clients, pubsub, tracking, metrics }
     }
 }

@@ -165,11 +165,7 @@ impl Shard {
                 // It gets MOVED with the next topology.
                 Handler::Data(_) => {}
                 Handler::Server(Server::Wait) => {
-                    self.waits().end_wait(
-                        io,
-                        waiter,
-                        Some(Acknowledged { replicas: CERTAIN_REPLICAS, ..Default::default() }),
-                    );
+                    self.end_wait(io, waiter, Some(Acknowledged { replicas: CERTAIN_REPLICAS, ..Default::default() }));
                 }
                 Handler::Server(_) | Handler::Container => return None,
             }
@@ -177,7 +173,7 @@ impl Shard {
         }
         self.with_connection(socket, |shard, Connection { client, .. }| {
             shard.begin_forwarding(io, client);
-            let blocked = shard.waits().end_waiting(io, client)?;
+            let blocked = shard.end_waiting(io, client)?;
             let owed = if std::mem::take(&mut client.output.muted) { Owed::Discard } else { Owed::Deliver };
             let args = with_remaining_timeout(&shard.env, &blocked);
             client.upstream.as_mut()?.push(&Vec::from_iter(args.args().iter_from(0)), owed);

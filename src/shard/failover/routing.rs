@@ -252,7 +252,7 @@ impl Shard {
             }
             forget_block(&mut self.batches, client);
         }
-        self.watcher().unwatch(io, client);
+        self.unwatch(io, client);
         self.failover.needs_check = true;
         self.failover.mark_due(client.socket);
         true

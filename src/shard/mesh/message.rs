@@ -250,9 +250,9 @@ impl Shard {
             Notice::TransactionIsStuck(transaction, script) => {
                 self.transactions.on_blocked_by_script(&self.env, io, transaction, &script)
             }
-            Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.watcher().unwatch_here(watched)),
-            Notice::Blocked(requests) => self.waits().register_waiter(requests),
-            Notice::Unblocked(waiter) => self.waits().remove_waiter(waiter),
+            Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
+            Notice::Blocked(requests) => self.register_waiter(requests),
+            Notice::Unblocked(waiter) => self.remove_waiter(waiter),
             Notice::MovesServed => {}
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
@@ -271,7 +271,7 @@ impl Shard {
             }
             Notice::KeysRead { keys, reader, .. } => {
                 self.tracking.remember_keys(&self.env, &keys, reader);
-                self.read_tracker().on_tracking_table_grown();
+                self.on_tracking_table_grown();
             }
             Notice::TracksPrefixes(socket, settings) => {
                 self.tracking.add_prefixes(tracker(socket), &settings);

@@ -91,7 +91,7 @@ impl Shard {
         // Unlike other refusals, a redirection is not wrapped in EXECABORT, because the client has to recognise it.
         self.metrics.stats.record_rejected(id.index());
         forget_block(&mut self.batches, client);
-        self.watcher().unwatch(io, client);
+        self.unwatch(io, client);
         self.clients.reply_error(&mut self.metrics.stats, client, error);
         Step::Done
     }
@@ -111,7 +111,7 @@ impl Shard {
         }
         if id == Some(self.dispatch.exec_id) {
             forget_block(&mut self.batches, client);
-            self.watcher().unwatch(io, client);
+            self.unwatch(io, client);
             let error = execabort_error_for(error);
             return self.clients.reply_error(&mut self.metrics.stats, client, &error);
         }

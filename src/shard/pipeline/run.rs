@@ -71,7 +71,7 @@ impl Shard {
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);
             let reader = Reader::new(self.env.id, client.socket, sequence);
-            self.read_tracker().remember_reads(io, call, args, reader);
+            self.remember_reads(io, call, args, reader);
         }
         Ok(response)
     }

@@ -1,7 +1,6 @@
 //! Messages that a client receives without a request: Pub/Sub, invalidations and MONITOR lines.
 //!
-//! Each kind has its own submodule. This file connects them to the shard's feature flags (gates), keys and clients,
-//! through [`Broadcaster`] and [`ReadTracker`].
+//! Each kind has its own submodule. This file connects them to the shard's keys and clients.
 
 pub(crate) mod monitor;
 pub(crate) mod pubsub;
@@ -9,20 +8,12 @@ pub(crate) mod pubsub;
 mod tests;
 pub(crate) mod tracking;
 
-use self::monitor::Monitors;
 use self::pubsub::{PubSub, Publisher};
 use self::tracking::{Invalidator, Tracking};
-use super::clients::pauses::Pauses;
-use super::cluster::ClusterPart;
 use super::data::Data;
 use super::data::key_changes::Author;
-use super::failover::Failover;
 use super::limits::{TRACKING_EVICTION_BYTES_PER_TICK, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
-use super::pipeline::admission::{Gates, gate_keeper};
 use super::pipeline::call::Call;
-use super::pipeline::metrics::Metrics;
-use super::rebalance::slot_moves::SlotMoves;
-use super::transactions::Transactions;
 use super::{Env, Shard, ShardIo};
 use crate::pubsub::Audience;
 use crate::resp::Args;
@@ -61,25 +52,11 @@ impl Tracking {
     }
 }
 
-/// Turns CLIENT TRACKING on and off, records its clients' reads, and keeps the tracking table within its limits.
-pub(super) struct ReadTracker<'a> {
-    pub env: &'a Env,
-    pub gates: &'a mut Gates,
-    pub data: &'a mut Data,
-    pub transactions: &'a Transactions,
-    pub clients: &'a mut ClientTable,
-    pub pauses: &'a Pauses,
-    pub tracking: &'a mut Tracking,
-    pub monitors: &'a Monitors,
-    pub failover: &'a Failover,
-    pub slot_moves: &'a SlotMoves,
-}
-
-impl ReadTracker<'_> {
+impl Shard {
     /// Records that a tracking client has read a command's keys.
     #[cold]
     pub(super) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
-        if self.tracking.remember_reads(self.env, self.data, io, call, args, reader) {
+        if self.tracking.remember_reads(&self.env, &mut self.data, io, call, args, reader) {
             self.on_tracking_table_grown();
         }
     }
@@ -96,15 +73,15 @@ impl ReadTracker<'_> {
     /// Runs one step of [`Invalidator::enforce_room`], and returns whether another is needed.
     #[cold]
     fn fit_tracking_table(&mut self, step_bytes: usize) -> bool {
-        let room = (self.env.config.maxmemory > 0).then(|| self.data.tracking_room(self.env));
+        let room = (self.env.config.maxmemory > 0).then(|| self.data.tracking_room(&self.env));
         self.invalidator().enforce_room(room, step_bytes)
     }
 
     /// Shrinks the tracking table gradually after its limit was lowered, clients have left or slots were lost, and
     /// stops recording key changes once it is empty. Runs ten times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
-        self.tracking.forget_departed_clients(self.env);
-        self.tracking.start_renewals(self.env);
+        self.tracking.forget_departed_clients(&self.env);
+        self.tracking.start_renewals(&self.env);
         self.invalidator().invalidate_lost_slots(TRACKING_EVICTIONS_PER_ROUND);
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
@@ -113,43 +90,13 @@ impl ReadTracker<'_> {
         }
     }
 
-    #[inline]
-    fn invalidator(&mut self) -> Invalidator<'_> {
-        Invalidator { tracking: self.tracking, env: self.env, clients: self.clients }
-    }
-
-    #[inline]
-    pub(super) fn set_gates(&mut self) {
-        gate_keeper!(self).recompute();
-    }
-}
-
-/// Passes published messages to all their destinations: subscribers, the write log and the cluster bus.
-pub(super) struct Broadcaster<'a> {
-    pub env: &'a Env,
-    pub gates: &'a Gates,
-    pub data: &'a mut Data,
-    pub clients: &'a mut ClientTable,
-    pub pubsub: &'a mut PubSub,
-    pub cluster: &'a mut ClusterPart,
-    pub metrics: &'a mut Metrics,
-}
-
-impl Broadcaster<'_> {
     /// Posts the messages published in this tick to the cluster bus and the other shards.
     #[inline]
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
-        self.cluster.post_to_bus(self.env, io);
+        self.cluster.post_to_bus(&self.env, io);
         self.pubsub.exchange.notify(io);
     }
 
-    #[inline]
-    pub(super) fn publisher(&mut self) -> Publisher<'_> {
-        Publisher { pubsub: self.pubsub, env: self.env, clients: self.clients, slot_stats: &mut self.metrics.slots }
-    }
-}
-
-impl Shard {
     /// Borrows the parts that publishing needs.
     #[inline]
     pub(super) fn publisher(&mut self) -> Publisher<'_> {
@@ -179,31 +126,8 @@ impl Shard {
     /// Makes the tracking table give way to the data.
     #[inline]
     pub(super) fn end_tracking_tick(&mut self, io: &mut ShardIo) {
-        if !self.tracking.table().is_empty() && self.read_tracker().fit_tracking_table(TRACKING_EVICTION_BYTES_PER_TICK)
-        {
+        if !self.tracking.table().is_empty() && self.fit_tracking_table(TRACKING_EVICTION_BYTES_PER_TICK) {
             io.tick_again();
         }
-    }
-
-    #[inline]
-    pub(super) fn read_tracker(&mut self) -> ReadTracker<'_> {
-        ReadTracker {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &self.transactions,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            tracking: &mut self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            slot_moves: &self.slot_moves,
-        }
-    }
-
-    #[inline]
-    pub(super) fn broadcaster(&mut self) -> Broadcaster<'_> {
-        let Shard { env, gates, data, clients, pubsub, cluster, metrics, .. } = self;
-        Broadcaster { env, gates, data, clients, pubsub, cluster, metrics }
     }
 }

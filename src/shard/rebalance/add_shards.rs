@@ -169,7 +169,7 @@ impl Shard {
         self.scripts.may_debug = state.scripts_may_debug;
         self.metrics.set_hot_keys(state.hot_keys);
         self.take_topology(io, state.topology);
-        self.mode_switch().set_role(state.role);
-        self.mode_switch().hold_writes(WritePauseReason::Shutdown, state.is_shutting_down);
+        self.set_role(state.role);
+        self.hold_writes(WritePauseReason::Shutdown, state.is_shutting_down);
     }
 }

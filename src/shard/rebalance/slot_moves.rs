@@ -8,16 +8,8 @@ use crate::base::swarm::rare_path;
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::data::eviction::Evictor;
 use crate::shard::data::{Data, MovedData};
-use crate::shard::failover::Failover;
-use crate::shard::pipeline::admission::{Gates, gate_keeper};
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::monitor::Monitors;
-use crate::shard::push::tracking::Tracking;
 use crate::shard::scripts::is_script;
-use crate::shard::transactions::{Rounds, Transactions};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
@@ -126,21 +118,7 @@ pub(super) struct SlotData {
     readers: Vec<(u16, tracking::Part)>,
 }
 
-/// Takes this shard through the phases of a slot move, and hands over or receives the slots' data.
-pub(in crate::shard) struct SlotMover<'a> {
-    env: &'a mut Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    pauses: &'a Pauses,
-    tracking: &'a mut Tracking,
-    monitors: &'a Monitors,
-    failover: &'a Failover,
-    metrics: &'a mut Metrics,
-    slot_moves: &'a mut SlotMoves,
-}
-
-impl SlotMover<'_> {
+impl Shard {
     pub(super) fn enter_phase(&mut self, phase: Phase) {
         self.slot_moves.phase = phase;
         self.set_gates();
@@ -165,9 +143,8 @@ impl SlotMover<'_> {
         rare_path!("a key moves with its blocked clients" if !queues.is_empty());
         rare_path!("a key moves with its tracking readers" if !readers.is_empty());
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
-        let counters = &mut self.metrics.stats.counters;
-        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, counters).on_keys_moved_in();
-        self.tracking.insert_slots(self.env, readers);
+        self.evictor().on_keys_moved_in();
+        self.tracking.insert_slots(&self.env, readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
         // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its
@@ -176,19 +153,6 @@ impl SlotMover<'_> {
         self.set_gates();
     }
 
-    #[inline]
-    fn rounds(&mut self) -> Rounds<'_> {
-        let counters = &mut self.metrics.stats.counters;
-        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
-    }
-
-    #[inline]
-    fn set_gates(&mut self) {
-        gate_keeper!(self).recompute();
-    }
-}
-
-impl Shard {
     /// Resumes commands after a move.
     pub(super) fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.send_postponed_notices(io, Phase::Idle);
@@ -204,9 +168,9 @@ impl Shard {
     /// Enters `phase`, in which every key is on the shard that the slot map names. Then notifies the keys' owners about
     /// the clients that stopped blocking or watching meanwhile.
     pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
-        self.slot_mover().enter_phase(phase);
+        self.enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
-        self.watcher().forget_watched(io, unwatched);
+        self.forget_watched(io, unwatched);
         for waiter in std::mem::take(&mut self.slot_moves.unblocked) {
             self.notify_all(io, || Notice::Unblocked(waiter));
         }
@@ -254,22 +218,6 @@ impl Shard {
             && self.data.own_expiries().are_all_updates_sent()
             && calls == 0;
         (!is_idle).then_some(Obstacle::Commands)
-    }
-
-    #[inline]
-    pub(in crate::shard) fn slot_mover(&mut self) -> SlotMover<'_> {
-        SlotMover {
-            env: &mut self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            pauses: &self.pauses,
-            tracking: &mut self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            metrics: &mut self.metrics,
-            slot_moves: &mut self.slot_moves,
-        }
     }
 }
 

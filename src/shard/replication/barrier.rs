@@ -122,7 +122,7 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
         let flushes = matches!(work, BarrierWork::BeginLoading { flushes: true, .. });
         hold_logs(&core, move |shard, io| shard.at_barrier(io, &work)).await;
         if let Some(marker) = marker {
-            core.with(|shard, io| shard.log_sender().log_marker(io, &marker));
+            core.with(|shard, io| shard.log_marker(io, &marker));
         }
         let number = release_logs(&core).await;
         let report = |_: &mut Shard, io: &mut ShardIo| send_to_control(io, ControlRequest::BarrierPassed { number });
@@ -184,7 +184,7 @@ pub(crate) async fn run_at_barrier(
 async fn hold_logs(core: &Rc<Core<Shard>>, work: impl Fn(&mut Shard, &mut ShardIo) + Send + Sync + 'static) {
     let work = Arc::new(work);
     on_all(core, move |shard, io| {
-        shard.log_sender().close_log(io);
+        shard.close_log(io);
         shard.data.log_mut().hold();
         work(shard, io);
     })

@@ -145,15 +145,15 @@ impl CutStats {
 impl Shard {
     pub(in crate::shard) fn on_order(&mut self, io: &mut ShardIo, order: Order) {
         match order {
-            Order::HoldWritesForShutdown => self.mode_switch().hold_writes(WritePauseReason::Shutdown, true),
+            Order::HoldWritesForShutdown => self.hold_writes(WritePauseReason::Shutdown, true),
             Order::ShutDown => self.shut_down(io),
             // Nothing to do: the shard rechecks whatever it is waiting for after every message anyway.
             Order::Wake => {}
             Order::Pulse => self.env.shared.pulse(self.env.id),
-            Order::LinkIsUp(up) => self.mode_switch().set_link_up(up),
+            Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
             Order::PlaceWave(wave) => wave.place_under_locks(&self.env),
-            Order::UnlockWave { wave, transaction } => self.placer().unlock_wave(io, &wave, transaction),
+            Order::UnlockWave { wave, transaction } => self.unlock_wave(io, &wave, transaction),
             Order::Confirm => send_to_control(io, ControlRequest::Confirmed),
             Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {
@@ -185,10 +185,10 @@ impl Shard {
                 self.take_topology(io, topology);
                 send_to_control(io, ControlRequest::Cluster(ClusterControl::TopologyApplied));
             }
-            Order::DropSlots(slots) => self.slot_remover().begin_removal(io, &slots),
-            Order::BusMessages(messages) => self.broadcaster().on_bus_messages(io, &messages),
+            Order::DropSlots(slots) => self.begin_removal(io, &slots),
+            Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => record_wait_number(&mut self.clients, io, who, number),
-            Order::WaitEnded { who, acknowledged } => self.waits().end_wait(io, who, acknowledged),
+            Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
             Order::AdoptUsers => group_users::start_adoption(&self.env),
             Order::AdoptEvents => group_events::start_adoption(&self.env),
@@ -232,14 +232,14 @@ impl Shard {
                 send_to_control(io, ControlRequest::Cluster(ClusterControl::UsedSlots(used)));
             }
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),
-            BarrierWork::HoldWrites { why, hold } => self.mode_switch().hold_writes(why, hold),
-            BarrierWork::BeginLoading { id, mode, flushes } => self.mode_switch().begin_loading(io, id, mode, flushes),
-            BarrierWork::FinishLoading { id } => self.mode_switch().finish_loading(io, id),
+            BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
+            BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),
+            BarrierWork::FinishLoading { id } => self.finish_loading(io, id),
             BarrierWork::FinishRepair { id, ref keys, .. } => {
-                self.mode_switch().finish_repair(io, id);
+                self.finish_repair(io, id);
                 keys.fetch_add(self.data.key_count() as u64, Ordering::Relaxed);
             }
-            BarrierWork::AbortLoading { id } => self.mode_switch().abort_loading(id),
+            BarrierWork::AbortLoading { id } => self.abort_loading(id),
             BarrierWork::Restored { logs } => self.begin_serving(io, logs),
         }
     }

@@ -11,7 +11,6 @@ use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
-use crate::shard::modes::ModeSwitch;
 use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
@@ -49,7 +48,7 @@ pub(crate) enum Loading {
     Async,
 }
 
-impl ModeSwitch<'_> {
+impl Shard {
     /// Records whether the link to the primary is up.
     pub(in crate::shard) fn set_link_up(&mut self, link_up: bool) {
         if matches!(self.env.role, Role::Replica { .. }) {
@@ -71,7 +70,7 @@ impl ModeSwitch<'_> {
     pub(in crate::shard) fn set_role(&mut self, role: Role) {
         self.env.role = role;
         self.failover.resignation.is_orderly = false;
-        self.failover.resignation.release(self.env, self.clients);
+        self.failover.resignation.release(&self.env, &mut self.clients);
         if self.env.config.sentinel.is_none() {
             let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
@@ -79,17 +78,15 @@ impl ModeSwitch<'_> {
                 oom_score::set_role(is_replica);
             }
         }
-        self.data.reset_expiry_mode(self.env, self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
-        self.slot_remover().lock_for_removal();
-        self.cluster.release_held(self.env, self.clients);
-        self.data.update_miss_ratio(self.env);
+        self.lock_for_removal();
+        self.cluster.release_held(&self.env, &mut self.clients);
+        self.data.update_miss_ratio(&self.env);
         // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.evictor().enforce_maxmemory();
     }
-}
 
-impl Shard {
     /// Makes this shard a replica. Outside a group, blocked clients are redirected, or get an error and are closed.
     pub(crate) fn become_replica(&mut self, io: &mut ShardIo) {
         if self.env.leads_group() {
@@ -101,7 +98,7 @@ impl Shard {
         }
         self.data.log_for_export(false);
         self.data.log_for_stream(false);
-        self.mode_switch().set_role(Role::Replica { link_up: false });
+        self.set_role(Role::Replica { link_up: false });
     }
 
     /// Closes the clients of a group's primary that no longer serves. An error reply would not do: a write that has run
@@ -125,7 +122,7 @@ impl Shard {
         self.forget_applier(io);
         self.data.own_expiries_mut().clear();
         self.data.log_for_stream(logs);
-        self.mode_switch().set_role(Role::Primary);
+        self.set_role(Role::Primary);
     }
 
     /// Starts serving once the node's files are loaded.
@@ -133,8 +130,8 @@ impl Shard {
         self.forget_applier(io);
         let role = Role::of(&self.env.config);
         self.data.log_for_stream(logs && role == Role::Primary);
-        self.mode_switch().set_role(role);
-        self.mode_switch().set_loading(Loading::No);
+        self.set_role(role);
+        self.set_loading(Loading::No);
         self.short_load.end(&self.env, &mut self.clients);
     }
 }

@@ -43,7 +43,7 @@ impl Shard {
         build_reply(Proto::Resp2, |out| self.scripts.engine.function_command(args, out))?;
         self.data.add_changes(1);
         self.data.log_command(0, &portable(args).args());
-        self.log_sender().close_log(io);
+        self.close_log(io);
         Ok(())
     }
 

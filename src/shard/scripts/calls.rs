@@ -215,7 +215,7 @@ impl Shard {
         }
         if data.tracks && self.env.commands.get(data.id).flags.has(Flags::READONLY) {
             let reader = Reader::new(invocation.client_shard, invocation.origin.socket, invocation.origin.sequence);
-            self.read_tracker().remember_reads(io, data, &call.args, reader);
+            self.remember_reads(io, data, &call.args, reader);
             footprint.repeat_read_after_changes(data, &call.args, reader);
         }
         if response.overflow.is_some() {

@@ -133,7 +133,7 @@ impl Shard {
         self.set_gates();
         self.transactions.queue_deferred(&mut self.gates, &mut self.metrics.stats.counters);
         io.tick_again();
-        self.slot_remover().queue_removal_step();
+        self.queue_removal_step();
     }
 }
 

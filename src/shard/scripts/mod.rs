@@ -21,8 +21,7 @@
 //! | `long` | how the node behaves while a long script runs |
 //! | `admin` | SCRIPT and FUNCTION |
 //!
-//! [`Scripts`] owns the state, and [`Shard`] runs a script's commands. The view `KeyClaims` reserves its keys,
-//! [`suspended::ScriptScheduler`] arranges its waits, and [`footprint::ScriptEffects`] makes its effects visible.
+//! [`Scripts`] owns the state, and [`Shard`] runs a script's commands. The view `KeyClaims` reserves its keys.
 //!
 //! Invariants
 //! - Scripts are strictly serialisable with all other commands, and keep their order in a pipeline.
@@ -321,7 +320,7 @@ impl Shard {
                     if matches!(progress, Progress::Waits(Scope::DeclaredKeys))
                         && self.gates.may_join_run(&self.env, client)
                     {
-                        return self.script_scheduler().queue_for_run(io, client, job);
+                        return self.queue_for_run(io, client, job);
                     }
                     return self.continue_script(io, job, progress);
                 }
@@ -464,7 +463,7 @@ impl Shard {
             }
             Err(Need::WholeNode) => self.restart_with_whole_node(io, attempt),
             Err(Need::LockedKey) => self.restart_after_conflict(io, invocation, attempt),
-            Err(need) if self.script_effects().suspend(io, invocation, &mut attempt.footprint, &need) => {
+            Err(need) if self.suspend_script(io, invocation, &mut attempt.footprint, &need) => {
                 Progress::Suspended(attempt, need)
             }
             Err(_) => self.restart_after_conflict(io, invocation, attempt),

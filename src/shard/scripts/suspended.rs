@@ -24,18 +24,10 @@ use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
-use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_CONFLICTS, SCRIPT_LONG_AFTER};
 use crate::shard::mesh::tasks::sync_with_live;
-use crate::shard::pipeline::admission::Gates;
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::pubsub::PubSub;
-use crate::shard::push::tracking::Tracking;
-use crate::shard::replication::Replication;
+use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::{BusyScript, ScriptKind};
-use crate::shard::transactions::{Transactions, Transactor, Work};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
@@ -177,33 +169,18 @@ impl Scripts {
     }
 }
 
-/// Requests the locks, keys and time slices for which scripts wait, and watches their running time. It runs no script.
-pub(super) struct ScriptScheduler<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    scripts: &'a mut Scripts,
-    clients: &'a mut ClientTable,
-    pauses: &'a Pauses,
-    pubsub: &'a mut PubSub,
-    tracking: &'a mut Tracking,
-    replication: &'a Replication,
-    metrics: &'a mut Metrics,
-}
-
-impl ScriptScheduler<'_> {
+impl Shard {
     /// Requests the declared keys of a script that has not started.
     pub(super) fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
-        let plan = job.await_locks(self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
+        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
         self.transactor().join_run(io, Some(client.socket), plan, Work::Script(job));
     }
 
     fn request_script_locks(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
-        let plan = job.await_locks(self.env, self.data.keyspace().hasher(), scope);
+        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
         let Invocation { origin, expected, .. } = &job.invocation;
         let shares_keys =
-            expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(self.env);
+            expected.is_some() && !origin.tracks && !origin.from_primary && self.gates.allows_runs(&self.env);
         match scope {
             Scope::WholeNode => _ = self.transactor().begin_whole_node(io, plan, Work::Script(job)),
             Scope::DeclaredKeys if shares_keys => _ = self.transactor().join_run(io, None, plan, Work::Script(job)),
@@ -220,7 +197,7 @@ impl ScriptScheduler<'_> {
             return;
         }
         if matches!(need, Need::Turn) {
-            return self.scripts.queue_for_turn(self.env, job, attempt);
+            return self.scripts.queue_for_turn(&self.env, job, attempt);
         }
         let Some((core, tasks)) = self.env.executor() else { return };
         tasks.spawn(async move {
@@ -257,7 +234,7 @@ impl ScriptScheduler<'_> {
         let is_delayed = age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
         if threshold.is_zero() || !is_busy && !is_delayed {
             if status.stage == Stage::Delayed {
-                job.unmark_locks(self.env);
+                job.unmark_locks(&self.env);
                 // No counter includes either stage, so the other shards need no notice.
                 status.stage = Stage::Unnoticed;
             }
@@ -287,20 +264,12 @@ impl ScriptScheduler<'_> {
             }
             let script = BusyScript::new(kind, job.busy_token.get_or_insert_default());
             for (shard, ticket) in locks {
-                self.transactions.mark_lock_busy(self.env, io, shard, ticket, &script);
+                self.transactions.mark_lock_busy(&self.env, io, shard, ticket, &script);
             }
         }
         Some(if is_busy { Stage::Busy } else { Stage::Delayed })
     }
 
-    #[inline]
-    fn transactor(&mut self) -> Transactor<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } = self;
-        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
-    }
-}
-
-impl Shard {
     /// Continues a script whose transaction has acquired its locks or was refused.
     pub(in crate::shard) fn on_script_transaction(
         &mut self,
@@ -401,14 +370,14 @@ impl Shard {
             self.scripts.end_attempt(&self.env, &mut job);
         }
         match progress {
-            Progress::Waits(scope) => self.script_scheduler().request_script_locks(io, job, scope),
+            Progress::Waits(scope) => self.request_script_locks(io, job, scope),
             Progress::Conflicted(keys) if keys.is_complete() && job.conflicts < SCRIPT_CONFLICTS => {
                 job.conflicts += 1;
                 self.scripts.expectations.learn(&job.invocation.program, &keys);
                 job.invocation.expected = Some(keys.into());
-                self.script_scheduler().request_script_locks(io, job, Scope::DeclaredKeys);
+                self.request_script_locks(io, job, Scope::DeclaredKeys);
             }
-            Progress::Conflicted(_) => self.script_scheduler().request_script_locks(io, job, Scope::WholeNode),
+            Progress::Conflicted(_) => self.request_script_locks(io, job, Scope::WholeNode),
             Progress::Dropped(dropped) => {
                 self.scripts.pending.remove(job.status);
                 let request = &job.batch.requests[0];
@@ -420,14 +389,13 @@ impl Shard {
             Progress::Suspended(mut attempt, need) => {
                 // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys
                 // queue for those locks, and they must be refused at once.
-                if let Some(stage) = self.script_scheduler().mark_busy_if_overdue(io, &mut job, &mut attempt.footprint)
-                {
+                if let Some(stage) = self.mark_busy_if_overdue(io, &mut job, &mut attempt.footprint) {
                     self.set_script_stage(io, job.status, stage);
                 }
-                self.script_scheduler().satisfy_need(io, job, attempt, need);
+                self.satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
-                self.broadcaster().post_publications(io);
+                self.post_publications(io);
                 let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
                     sync_with_live(&core).await;
@@ -459,23 +427,6 @@ impl Shard {
                 client.paused_by.remove(PauseReason::TASK);
                 shard.continue_block(io, client);
             });
-        }
-    }
-
-    #[inline]
-    pub(super) fn script_scheduler(&mut self) -> ScriptScheduler<'_> {
-        ScriptScheduler {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            scripts: &mut self.scripts,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            pubsub: &mut self.pubsub,
-            tracking: &mut self.tracking,
-            replication: &self.replication,
-            metrics: &mut self.metrics,
         }
     }
 }

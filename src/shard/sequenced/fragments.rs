@@ -270,7 +270,7 @@ impl Shard {
             self.observed_keys().process_request_changes(io, (bundle.sender, unit.socket()), sequence());
         }
         if call.tracks {
-            self.read_tracker().remember_reads(io, call, args, Reader::new(bundle.sender, unit.socket(), sequence()));
+            self.remember_reads(io, call, args, Reader::new(bundle.sender, unit.socket(), sequence()));
         }
     }
 }

@@ -15,10 +15,8 @@ use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::session::multi::Needs;
-use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
-use crate::shard::data::eviction::{Demand, Evictor};
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::{
     BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, MAX_IN_FLIGHT_BYTES, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT,
     STRING_COPY_WEIGHT,
@@ -29,9 +27,7 @@ use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::call::{Call, Route, is_short_stream_read};
 use crate::shard::pipeline::lookahead::MAX_LOOKAHEAD_COMMANDS;
-use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::pipeline::series::OneKey;
-use crate::shard::transactions::Transactions;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::locks::Mode;
@@ -81,37 +77,24 @@ impl<'a> Scale<'a> {
     }
 }
 
-/// Admits commands to a bundle, and charges them to their clients. Its methods run per command and are always inlined,
-/// so that the view is never built in memory.
-struct Gatherer<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    dispatch: &'a Dispatch,
-    data: &'a mut Data,
-    transactions: &'a Transactions,
-    clients: &'a mut ClientTable,
-    pauses: &'a Pauses,
-    metrics: &'a mut Metrics,
-    sequenced: &'a Sequenced,
-}
-
-impl Gatherer<'_> {
+impl Shard {
     /// Returns the weight of the drafted command on one shard, if it may be sequenced now.
     #[inline(always)]
     fn admit_single(&mut self, id: CommandId, args: &Args<'_>) -> Option<usize> {
-        let Sequenced { draft, summaries, .. } = self.sequenced;
+        let Sequenced { draft, summaries, .. } = &self.sequenced;
         let is_admitted = draft.is_free(summaries)
-            && !draft.needs_slow_shard(self.env)
+            && !draft.needs_slow_shard(&self.env)
             && !draft.is_write_refused(summaries, Refusal::AllWrites);
         let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
-        Some(items + Scale::new(self.env, self.gates, self.dispatch, self.data).extra_weight(id, *args, writes)?)
+        let mut scale = Scale::new(&self.env, &self.gates, &self.dispatch, &mut self.data);
+        Some(items + scale.extra_weight(id, *args, writes)?)
     }
 
     /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
     /// path waits or reports the error.
     #[inline(always)]
     fn admit_multi_shard(&mut self, client: &Client, request_bytes: usize) -> Option<usize> {
-        let Sequenced { draft, summaries, .. } = self.sequenced;
+        let Sequenced { draft, summaries, .. } = &self.sequenced;
         let traits = draft.traits();
         // A writable replica has to note the expiry of each key that its own clients write.
         let writes_to_replica =
@@ -152,17 +135,10 @@ impl Gatherer<'_> {
         }
         client.pause_if_too_much_in_flight();
         if self.env.config.notify_keyspace_events.any() {
-            backpressure::apply(self.clients, io, client);
+            backpressure::apply(&mut self.clients, io, client);
         }
     }
 
-    #[inline]
-    fn evictor(&mut self) -> Evictor<'_> {
-        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, &mut self.metrics.stats.counters)
-    }
-}
-
-impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
     /// or sequenced.
     #[inline]
@@ -206,7 +182,7 @@ impl Shard {
         client.output.replies.wait_in_sequence(self.env.id, client.output.muted, series.count, series.weight);
         client.output.replies.add_request_bytes(series.bytes);
         self.metrics.stats.counters.remote_commands_sent += series.remote;
-        self.gatherer().after_gathering(io, client, [series.count; 2]);
+        self.after_gathering(io, client, [series.count; 2]);
         series.count
     }
 
@@ -263,8 +239,8 @@ impl Shard {
             return false;
         }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
-            true => (UnitKind::Split, self.gatherer().admit_multi_shard(client, args.request_bytes())),
-            false => (UnitKind::Pipeline, self.gatherer().admit_single(call.id, args)),
+            true => (UnitKind::Split, self.admit_multi_shard(client, args.request_bytes())),
+            false => (UnitKind::Pipeline, self.admit_single(call.id, args)),
         };
         let Some(weight) = weight else { return false };
         let is_remote = kind == UnitKind::Pipeline && !self.sequenced.draft.is_all_on(self.env.id);
@@ -278,7 +254,7 @@ impl Shard {
         if may_wait {
             client.paused_by.add(PauseReason::BARRIER);
         }
-        self.gatherer().after_gathering_draft(io, client);
+        self.after_gathering_draft(io, client);
         self.sequenced.draft.free_if_long();
         true
     }
@@ -298,7 +274,7 @@ impl Shard {
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
             && self.sequenced.draft.of_commands(router, multi.batch.commands())
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));
-        let weight = if qualifies { self.gatherer().admit_multi_shard(client, multi.bytes()) } else { None };
+        let weight = if qualifies { self.admit_multi_shard(client, multi.bytes()) } else { None };
         let Some(weight) = weight else { return false };
         self.metrics.stats.counters.coordinated_commands += 1;
         if let Some(multi) = client.block.queued.take() {
@@ -306,24 +282,9 @@ impl Shard {
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
-        self.gatherer().after_gathering_draft(io, client);
+        self.after_gathering_draft(io, client);
         self.sequenced.draft.free_if_long();
         true
-    }
-
-    #[inline]
-    fn gatherer(&mut self) -> Gatherer<'_> {
-        Gatherer {
-            env: &self.env,
-            gates: &mut self.gates,
-            dispatch: &self.dispatch,
-            data: &mut self.data,
-            transactions: &self.transactions,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            metrics: &mut self.metrics,
-            sequenced: &self.sequenced,
-        }
     }
 }
 

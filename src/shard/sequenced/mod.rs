@@ -13,8 +13,7 @@
 //! | run | `running.rs`, `fragments.rs` | Each owner runs its part. The last one to finish returns the bundle. |
 //! | reply | `joining.rs`, `replies.rs`, `deferred.rs` | Joins the parts' outputs into replies and one log batch. |
 //!
-//! [`Sequenced`] owns the state. The client's shard works on it through the views `Gatherer`, [`placing::Placer`] and
-//! [`replies::Responder`].
+//! [`Sequenced`] owns the state. The view [`replies::Responder`] writes the replies.
 //!
 //! Invariants
 //! - A bundle takes effect at the moment when it gets its place. It is in every owner's inbox by then.

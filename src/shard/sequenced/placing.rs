@@ -21,17 +21,11 @@ use crate::commands::{Error, Outcome};
 use crate::journal::log::LogBatch;
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::client::PauseReason;
-use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::data::Data;
 use crate::shard::limits::BUNDLE_OFFERS;
-use crate::shard::pipeline::Dispatch;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::pubsub::PubSub;
 use crate::shard::push::tracking::Tracking;
-use crate::shard::replication::Replication;
-use crate::shard::transactions::{Transactions, Transactor, Work};
+use crate::shard::transactions::Work;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::summary::Refusal;
@@ -39,54 +33,38 @@ use crate::transaction::summary::Refusal;
 /// The diverted units, in one bundle per client.
 type Diverted = Vec<(SocketId, Bundle)>;
 
-/// Gives bundles their places in the node's order. Acquires and releases the locks of those that need any.
-pub(in crate::shard) struct Placer<'a> {
-    pub(super) env: &'a Env,
-    pub(super) gates: &'a mut Gates,
-    pub(super) dispatch: &'a Dispatch,
-    pub(super) data: &'a mut Data,
-    pub(super) transactions: &'a mut Transactions,
-    pub(super) clients: &'a mut ClientTable,
-    pub(super) pauses: &'a Pauses,
-    pub(super) pubsub: &'a mut PubSub,
-    pub(super) tracking: &'a mut Tracking,
-    pub(super) replication: &'a Replication,
-    pub(super) metrics: &'a mut Metrics,
-    pub(super) sequenced: &'a mut Sequenced,
-}
-
-impl Placer<'_> {
+impl Shard {
     fn place_ready(&mut self, io: &mut ShardIo) {
         let mut diverted = Diverted::new();
         let mut ready = std::mem::take(&mut self.sequenced.ready);
-        ready.drain(..).for_each(|bundle| self.place(io, bundle, &mut diverted));
+        ready.drain(..).for_each(|bundle| self.place_bundle(io, bundle, &mut diverted));
         self.sequenced.ready = ready;
         for (socket, bundle) in diverted {
-            self.divert(io, socket, bundle);
+            self.divert_units(io, socket, bundle);
         }
         // Wake the owners before the tick's sends, which take much longer.
         io.flush_messages();
     }
 
-    fn place(&mut self, io: &mut ShardIo, mut bundle: Bundle, diverted: &mut Diverted) {
+    fn place_bundle(&mut self, io: &mut ShardIo, mut bundle: Bundle, diverted: &mut Diverted) {
         if bundle.is_remainder {
             return self.place_remainder(io, bundle, diverted);
         }
         let is_allowed =
-            !is_paused_for(self.gates, bundle.traits) && check_traits(self.env, self.gates, bundle.traits).is_ok();
-        let needs_locks = invalidates_without_locks(self.env, self.tracking, &bundle, bundle.all_commands());
+            !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
+        let needs_locks = invalidates_without_locks(&self.env, &self.tracking, &bundle, bundle.all_commands());
         if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
-            bundle = self.sift(io, &bundle, diverted, false);
+            bundle = self.sift_units(io, &bundle, diverted, false);
         }
         for offers in 1.. {
             if bundle.units.is_empty() {
                 return self.sequenced.recycle(bundle);
             }
             bundle.is_logged = bundle.writes && self.data.log().is_on();
-            let Err(withdrawn) = self.sequenced.offer(self.env, self.tracking, self.metrics, io, bundle) else {
+            let Err(withdrawn) = self.sequenced.offer(&self.env, &self.tracking, &mut self.metrics, io, bundle) else {
                 return;
             };
-            bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
+            bundle = self.sift_units(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
         }
     }
 
@@ -104,10 +82,10 @@ impl Placer<'_> {
             free.copy_unit(&rest, unit, &self.sequenced.draft);
         }
         rest.units.drain(..free.units.len());
-        self.place(io, free, diverted);
+        self.place_bundle(io, free, diverted);
         match rest.units.first().map(Unit::socket) {
             Some(client) if diverted.iter().all(|(socket, _)| *socket != client) => diverted.push((client, rest)),
-            Some(_) => drop(self.sift(io, &rest, diverted, true)),
+            Some(_) => drop(self.sift_units(io, &rest, diverted, true)),
             None => self.sequenced.recycle(rest),
         }
     }
@@ -115,22 +93,22 @@ impl Placer<'_> {
     /// Returns the units of a bundle that can run now, and refuses or diverts the others. If `diverts_all` is true, all
     /// keys count as locked.
     #[cold]
-    fn sift(&mut self, io: &mut ShardIo, bundle: &Bundle, diverted: &mut Diverted, diverts_all: bool) -> Bundle {
+    fn sift_units(&mut self, io: &mut ShardIo, bundle: &Bundle, diverted: &mut Diverted, diverts_all: bool) -> Bundle {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units_by_reply(&self.env.commands).collect::<Vec<_>>() {
             self.draft_unit(bundle, unit);
             let needs_locks = || {
                 bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
-                    || invalidates_without_locks(self.env, self.tracking, bundle, unit.commands.clone())
+                    || invalidates_without_locks(&self.env, &self.tracking, bundle, unit.commands.clone())
             };
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket());
-            if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(self.gates, unit.traits) {
+            if earlier.is_some() || diverts_all || needs_locks() || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
                     diverted.push((unit.socket(), self.sequenced.new_bundle()));
                     diverted.len() - 1
                 });
                 diverted[at].1.copy_unit(bundle, unit, &self.sequenced.draft);
-            } else if let Err(error) = check_traits(self.env, self.gates, unit.traits) {
+            } else if let Err(error) = check_traits(&self.env, &self.gates, unit.traits) {
                 self.refuse_unit(bundle, unit, &error);
             } else {
                 kept.copy_unit(bundle, unit, &self.sequenced.draft);
@@ -144,14 +122,14 @@ impl Placer<'_> {
     }
 
     fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
-        let router = Router { env: self.env, dispatch: self.dispatch, hasher: self.data.keyspace().hasher() };
+        let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
         let qualifies = self.sequenced.draft.of_commands(router, bundle.commands(unit.commands.clone()));
         assert!(qualifies, "slots do not move while a shard has bundles");
     }
 
     /// Makes one client's units wait for the end of the pause, or for the locks of the first unit.
     #[cold]
-    fn divert(&mut self, io: &mut ShardIo, socket: SocketId, mut rest: Bundle) {
+    fn divert_units(&mut self, io: &mut ShardIo, socket: SocketId, mut rest: Bundle) {
         rare_path!("a sequenced unit takes locks");
         self.metrics.stats.counters.bundles_diverted += 1;
         if let Some(connection) = self.clients.get_mut(socket) {
@@ -162,7 +140,7 @@ impl Placer<'_> {
         rest.units.sort_by_key(|unit| unit.origin.sequence.wrapping_sub(base) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
         // So that is done only while invalidations require it.
-        let locked = if may_invalidate(self.env, rest.traits) { rest.units.len() } else { 1 };
+        let locked = if may_invalidate(&self.env, rest.traits) { rest.units.len() } else { 1 };
         let mut first = self.sequenced.new_bundle();
         let mut plan = Plan::new(&self.env.slots, socket);
         for unit in &rest.units[..locked] {
@@ -172,7 +150,7 @@ impl Placer<'_> {
         }
         rest.units.drain(..locked);
         rest.is_remainder = true;
-        if is_paused_for(self.gates, first.traits) {
+        if is_paused_for(&self.gates, first.traits) {
             return self.sequenced.postponed.extend([first, rest]);
         }
         self.transactor().begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
@@ -202,14 +180,6 @@ impl Placer<'_> {
         io.tick_again();
     }
 
-    #[inline]
-    fn transactor(&mut self) -> Transactor<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } = self;
-        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
-    }
-}
-
-impl Shard {
     /// Places the bundles that are ready. The shard's log batch must be closed. Returns whether this shard has a part
     /// in them, for which it gets no notification.
     #[inline]
@@ -223,26 +193,8 @@ impl Shard {
         }
         // The bundles take effect now, which may be long after their commands arrived.
         self.env.follow_clock();
-        self.placer().place_ready(io);
+        self.place_ready(io);
         std::mem::take(&mut self.sequenced.has_own_part)
-    }
-
-    #[inline]
-    pub(in crate::shard) fn placer(&mut self) -> Placer<'_> {
-        Placer {
-            env: &self.env,
-            gates: &mut self.gates,
-            dispatch: &self.dispatch,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            pubsub: &mut self.pubsub,
-            tracking: &mut self.tracking,
-            replication: &self.replication,
-            metrics: &mut self.metrics,
-            sequenced: &mut self.sequenced,
-        }
     }
 }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::bundle::{Unit, UnitKind};
 use super::deferred::DeferredRead;
 use super::joining::Joiner;
-use super::placing::Placer;
 use super::{Bundle, Sequenced};
 use crate::base::swarm::rare_path;
 use crate::commands::Error;
@@ -211,7 +210,7 @@ impl Responder<'_> {
     }
 }
 
-impl Placer<'_> {
+impl Shard {
     /// Answers a unit that will not run.
     pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
         rare_path!("a sequenced unit is refused");
@@ -227,9 +226,7 @@ impl Placer<'_> {
             clients.on_remote_reply(&self.env.commands, client);
         });
     }
-}
 
-impl Shard {
     /// Handles a bundle of this shard whose parts have all finished.
     pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
         assert!(bundle.sender == self.env.id && self.sequenced.in_flight > 0, "a bundle returns that is not in flight");
@@ -248,11 +245,11 @@ impl Shard {
             log.number = place.batch;
             self.env.shared.sequencer.submit(&log);
             // Sending flushes all posted messages, and those may reveal this shard's own writes.
-            self.log_sender().close_log(io);
-            self.log_sender().send_batch(io, Some(Box::new(log)));
+            self.close_log(io);
+            self.send_log_batch(io, Some(Box::new(log)));
         }
         if let Some(transaction) = bundle.transaction {
-            self.placer().unlock_bundle(io, transaction);
+            self.unlock_bundle(io, transaction);
         }
         // An owner may not have dropped its reference yet, and then frees the bundle.
         if let Some(bundle) = Arc::into_inner(bundle) {

@@ -95,7 +95,7 @@ impl Shard {
                 Offer::Bundle(bundle) if !bundle.finish_part() => {}
                 Offer::Bundle(bundle) if bundle.sender == self.env.id => self.on_bundle_finished(io, bundle),
                 Offer::Bundle(bundle) => io.post(bundle.sender, Message::BundleFinished(bundle)),
-                Offer::Wave(wave) => self.placer().finish_wave(io, &wave),
+                Offer::Wave(wave) => self.finish_wave(io, &wave),
             }
         }
         self.sequenced.finished = finished;

@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use super::inbox::{Inbox, Link};
 use super::omission::Rule;
 use super::order::{Offer, Placement};
-use super::placing::Placer;
 use super::steps::Share;
 use super::stretch::{StepKind, Stretch};
 use crate::commands::lookup::{CommandId, Commands};
@@ -215,7 +214,7 @@ impl Wave {
             core.with(|shard, io| {
                 shard.run_share(io, &self, Share::Tail);
                 shard.end_transaction(io, fetched);
-                shard.placer().finish_share(io, &self, transaction);
+                shard.finish_share(io, &self, transaction);
                 io.tick_again();
             });
         });
@@ -290,7 +289,7 @@ impl KeyFinder {
     }
 }
 
-impl Placer<'_> {
+impl Shard {
     /// Reports that this shard has run its steps of a wave and sent the invalidations for them.
     pub(super) fn finish_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, transaction, .. }: &WaveOffer) {
         self.finish_share(io, wave, *transaction);
@@ -311,9 +310,7 @@ impl Placer<'_> {
         self.unlock_bundle(io, transaction);
         wave.mark_applied(io);
     }
-}
 
-impl Shard {
     fn place_locked_wave(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
         let shared = &self.env.shared;
         wave.offer(shared, transaction).placement.take_place(false, &shared.sequencer, &shared.tickets);

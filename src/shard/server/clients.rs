@@ -247,7 +247,7 @@ fn kill_on_sentinel_port(env: &Env, request: &KillRequest, call: &TaskCall) {
 async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
     let live = core.with(|shard, io| {
         // A polling shard may still be filling the batches with these commands.
-        shard.broadcaster().post_publications(io);
+        shard.post_publications(io);
         shard.batches.post_all(&mut shard.metrics.stats.counters, io, None);
         shard.env.live.clone()
     });
@@ -276,7 +276,7 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
         call.here(|shard, _| check_no_busy_locks(&shard.env))?;
         call.on_all(|shard, _| {
             shard.pauses.begin_pending();
-            shard.mode_switch().apply_holds();
+            shard.apply_holds();
         })
         .await;
         super::migrate::await_transfers(&call, pause.until_ms).await;
@@ -285,10 +285,10 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
         call.on_all(move |shard, _| {
             if is_granted {
                 let extended = extend_pause(shard.pauses.by_client(), pause);
-                shard.mode_switch().pause(extended);
+                shard.pause(extended);
             }
             shard.pauses.end_pending();
-            shard.mode_switch().apply_holds();
+            shard.apply_holds();
         })
         .await;
         waited?;
@@ -298,11 +298,11 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 async fn unblock(call: Rc<TaskCall>) -> Result<Out, Error> {
     let UnblockRequest { id, reason } = UnblockRequest::parse(&call.args())?;
-    let unblocked = call.on_all_clients(move |shard, io| shard.waits().unblock(io, id, reason)).await;
+    let unblocked = call.on_all_clients(move |shard, io| shard.unblock(io, id, reason)).await;
     call.int(i64::from(unblocked.contains(&true)))
 }
 
 async fn unpause(call: Rc<TaskCall>) -> Result<Out, Error> {
-    call.on_all(|shard, _| shard.mode_switch().unpause()).await;
+    call.on_all(|shard, _| shard.unpause()).await;
     call.ok()
 }

@@ -109,7 +109,7 @@ async fn reset_or_replicate(call: &TaskCall, name: &'static str) -> Result<Out, 
     if was_replica && !is_replica() {
         let all: SlotSet = (0..SLOTS).collect();
         if call.locked {
-            call.on_all(move |shard, io| shard.slot_remover().begin_removal(io, &all)).await;
+            call.on_all(move |shard, io| shard.begin_removal(io, &all)).await;
         } else {
             drop_slots(&call.core, all).await;
         }

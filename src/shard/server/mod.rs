@@ -148,8 +148,8 @@ impl Shard {
             Server::Unsubscribe => self.unsubscribe(client, id, Kind::Channel, args),
             Server::Punsubscribe => self.unsubscribe(client, id, Kind::Pattern, args),
             Server::Sunsubscribe => self.unsubscribe(client, id, Kind::ShardChannel, args),
-            Server::Publish => self.broadcaster().publish(io, client, id, Kind::Channel, args),
-            Server::Spublish => self.broadcaster().publish(io, client, id, Kind::ShardChannel, args),
+            Server::Publish => self.publish(io, client, id, Kind::Channel, args),
+            Server::Spublish => self.publish(io, client, id, Kind::ShardChannel, args),
             Server::PubSub => self.answer(client, id, args, |shard, client, out| {
                 let name = shard.env.commands.get(id).name;
                 shard.pubsub.receive_announcements(&shard.env);

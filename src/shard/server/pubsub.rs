@@ -22,7 +22,6 @@ use crate::shard::cluster::stranded;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{TaskCall, on_each};
 use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::Broadcaster;
 use crate::shard::push::pubsub::confirm_from_task;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
@@ -62,7 +61,7 @@ pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
 /// Waits until the live shards' earlier messages have arrived.
 pub(super) async fn round_trip(core: &Rc<Core<Shard>>) {
     let live = core.with(|shard, _| shard.env.live.clone());
-    let synchronise = |shard: &mut Shard, io: &mut ShardIo| shard.broadcaster().post_publications(io);
+    let synchronise = |shard: &mut Shard, io: &mut ShardIo| shard.post_publications(io);
     on_each(core, &live, synchronise).await;
 }
 
@@ -106,7 +105,7 @@ async fn unsubscribe(call: Rc<TaskCall>, kind: Kind) -> Result<Out, Error> {
     Ok(confirmations.unwrap_or_default())
 }
 
-impl Broadcaster<'_> {
+impl Shard {
     /// Runs PUBLISH or SPUBLISH. Replies at once if no other shard has a subscriber, otherwise when those shards have
     /// answered.
     pub(super) fn publish(
@@ -124,7 +123,7 @@ impl Broadcaster<'_> {
             self.data.log_command(client.session.database, args);
         } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
-            self.cluster.publish_on_bus(self.env, io, kind, channel, message);
+            self.cluster.publish_on_bus(&self.env, io, kind, channel, message);
         }
         if client.session.modes.in_block {
             let receivers = self.publisher().publish_now(io, kind, channel, args.get(2));
@@ -132,7 +131,7 @@ impl Broadcaster<'_> {
         }
         let receivers = self.publisher().publish_for(io, client, kind, args);
         if receivers.is_none() {
-            backpressure::apply(self.clients, io, client);
+            backpressure::apply(&mut self.clients, io, client);
         }
         self.finish_publish(client, id, args, started, receivers);
     }
@@ -151,13 +150,11 @@ impl Broadcaster<'_> {
                 Ok(())
             });
         }
-        self.pubsub.flush_deferred(self.clients, client);
+        self.pubsub.flush_deferred(&mut self.clients, client);
         // The number of receivers may not be known yet, so record the size of the shortest reply.
-        record_success(self.env, self.metrics, client, id, args, started, ":0\r\n".len());
+        record_success(&self.env, &mut self.metrics, client, id, args, started, ":0\r\n".len());
     }
-}
 
-impl Shard {
     pub(super) fn subscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
         if kind == Kind::ShardChannel && client.session.modes.in_block {
             return self.answer(client, id, args, |_, _, _| Err(SSUBSCRIBE_IN_MULTI_ERROR));

@@ -191,8 +191,8 @@ impl Shard {
             Durability::Disk { .. } => TimeoutReply::Pair(0, 0),
         };
         // As in Redis, a client that has not written has nothing to wait for.
-        let target = if client.wrote { self.log_sender().wait_target_for_all_writes(io) } else { WaitFor::Nothing };
-        let who = self.waits().wait_for_replicas(io, client, id, args, on_timeout);
+        let target = if client.wrote { self.wait_target_for_all_writes(io) } else { WaitFor::Nothing };
+        let who = self.wait_for_replicas(io, client, id, args, on_timeout);
         send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 }
@@ -239,8 +239,8 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
 
 /// Runs WAIT inside a MULTI block or script, where it reports the current count without waiting.
 pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (wanted, target) = call
-        .here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.log_sender().wait_target_for_all_writes(io)));
+    let (wanted, target) =
+        call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.wait_target_for_all_writes(io)));
     wanted?;
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;
@@ -249,7 +249,7 @@ pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error>
 
 /// Runs WAITAOF inside a MULTI block or script, without waiting.
 pub(super) async fn count_fsynced(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let target = call.here(|shard, io| shard.log_sender().wait_target_for_all_writes(io));
+    let target = call.here(|shard, io| shard.wait_target_for_all_writes(io));
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;
     build_reply(call.proto, |out| {

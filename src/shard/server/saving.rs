@@ -43,7 +43,7 @@ pub(super) async fn sync_log(call: &TaskCall) -> Result<(), Error> {
         return Ok(());
     }
     let number = call.here(|shard, io| {
-        shard.log_sender().close_log(io);
+        shard.close_log(io);
         shard.env.shared.sequencer.next()
     });
     ask_control(&call.core, |answer| ControlRequest::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?

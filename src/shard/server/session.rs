@@ -155,8 +155,8 @@ pub(crate) fn log_in_as(authorizer: &mut Authorizer<'_>, client: &mut Client, us
 pub(super) fn reset(shard: &mut Shard, io: &mut ShardIo, client: &mut Client, out: &mut Out) -> Outcome {
     shard.stop_monitor(io, client);
     forget_block(&mut shard.batches, client);
-    shard.watcher().unwatch(io, client);
-    shard.read_tracker().stop_tracking(io, client);
+    shard.unwatch(io, client);
+    shard.stop_tracking(io, client);
     client.reset(&shard.access.users);
     unsubscribe(shard, client);
     Writer::new(out, client.session.proto).simple("RESET");

@@ -12,11 +12,10 @@ use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::{TaskCall, sync_with_live};
-use crate::shard::push::ReadTracker;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Redirect, Tracker};
 
-impl ReadTracker<'_> {
+impl Shard {
     fn set_tracking(
         &mut self,
         io: &mut ShardIo,
@@ -33,20 +32,18 @@ impl ReadTracker<'_> {
         };
         let mut settings = options.apply(client.tracking.as_deref())?;
         settings.redirect = redirect;
-        self.tracking.enable(self.env, io, client, settings);
+        self.tracking.enable(&self.env, io, client, settings);
         self.set_gates();
         Ok(())
     }
 
     /// Turns a client's tracking off, if it is on.
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if self.tracking.disable(self.env, io, client) {
+        if self.tracking.disable(&self.env, io, client) {
             self.set_gates();
         }
     }
-}
 
-impl Shard {
     pub(super) fn client_tracking(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let request = TrackingRequest::parse(args);
         let broadcasts = matches!(&request.wanted, Ok(TrackingWanted::On(options)) if options.is_broadcast());
@@ -61,7 +58,7 @@ impl Shard {
                 Some(id) => Some(redirect_here(&shard.env, &shard.clients, id).ok_or(NO_SUCH_REDIRECT)?),
                 None => None,
             };
-            shard.read_tracker().set_tracking(io, client, request.wanted, redirect)?;
+            shard.set_tracking(io, client, request.wanted, redirect)?;
             Writer::new(out, client.session.proto).ok();
             Ok(())
         });
@@ -94,7 +91,7 @@ async fn tracking(call: Rc<TaskCall>) -> Result<Out, Error> {
     let set = call.here(|shard, io| {
         let socket = call.socket;
         shard.with_connection(socket, |shard, connection| {
-            shard.read_tracker().set_tracking(io, &mut connection.client, wanted, redirect)
+            shard.set_tracking(io, &mut connection.client, wanted, redirect)
         })
     });
     // A disconnected client gets no reply anyway.

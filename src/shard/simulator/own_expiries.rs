@@ -15,7 +15,7 @@ fn writable_replica() -> World {
         config.replica_read_only = false;
         shard.set_config(config.into());
         shard.become_replica(io);
-        shard.mode_switch().set_link_up(true);
+        shard.set_link_up(true);
     });
     world
 }

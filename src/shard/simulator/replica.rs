@@ -9,7 +9,7 @@ fn replica() -> World {
     let mut world = World::new(1);
     world.with(0, |shard, io| {
         shard.become_replica(io);
-        shard.mode_switch().set_link_up(true);
+        shard.set_link_up(true);
     });
     world.settle();
     world

@@ -77,11 +77,11 @@ fn a_withdrawn_offer_keeps_the_order_of_a_pipeline() {
     let (here, there, client) = (key(0, "k"), key(1, "k"), world.connect(0));
     world.send(client, &format!("MGET {here} {there}\nMSET {here} 1 {there} 1"));
     world.with(0, |shard, _| {
-        shard.mode_switch().hold_writes(WritePauseReason::Failover, true);
+        shard.hold_writes(WritePauseReason::Failover, true);
         shard.sequenced.loses_next_offer = true;
     });
     world.tick(0, || usize::MAX);
-    world.with(0, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, false));
+    world.with(0, |shard, _| shard.hold_writes(WritePauseReason::Failover, false));
     world.settle();
     assert_eq!(world.replies(client), "*2 $-1 $-1 +OK ");
     world.assert_idle(&[client]);

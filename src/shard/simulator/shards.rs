@@ -91,9 +91,7 @@ fn writes_pending_when_a_pause_begins_wait_for_its_end() {
     world.send(writers[3], &format!("MULTI\nSET {here} late\nSET {there} late\nEXEC"));
     world.send(writers[4], "SELECT 1\nFLUSHDB ASYNC");
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| {
-            world.with(core, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold))
-        })
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     let replies = |world: &World| writers.iter().map(|writer| world.replies(*writer)).collect::<Vec<_>>();
     hold(&world, true);
@@ -272,9 +270,7 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
     let (waiter, reader) = (world.connect(0), world.connect(0));
     world.send(waiter, &format!("BLPOP {here} 0"));
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| {
-            world.with(core, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold))
-        })
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     // The list key becomes ready during the first pause, when a MULTI block that began earlier unlocks it.
     world.send(reader, &format!("MULTI\nRPUSH {here} v\nRPUSH {there} v\nCONFIG GET maxmemory\nEXEC"));
@@ -306,9 +302,8 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
 #[test]
 fn a_pause_keeps_the_commands_of_a_connection_in_order() {
     let BlockHoldingKeys { mut world, keys: [here, there], .. } = BlockHoldingKeys::by(write_both);
-    let hold = |world: &World, core, hold| {
-        world.with(core, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold))
-    };
+    let hold =
+        |world: &World, core, hold| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     let (near, far) = (world.connect(0), world.connect(0));
     world.send(near, &format!("SET {here} 1"));
     let send_far = |world: &mut World, value| {
@@ -339,9 +334,7 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     let mut world = World::new(2);
     let there = key(1, "k");
     let client = world.connect(0);
-    let hold = |world: &World, hold| {
-        world.with(1, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold))
-    };
+    let hold = |world: &World, hold| world.with(1, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     hold(&world, true);
     world.send(client, &format!("SET {there} 1"));
     world.tick(0, || usize::MAX);
@@ -431,9 +424,7 @@ fn whole_node_transactions_resume_one_at_a_time_after_a_pause() {
     let writers: Vec<Peer> = (0..20).map(|_| world.connect(0)).collect();
     writers.iter().for_each(|writer| world.send(*writer, &format!("MULTI\nSET {here} late\nDBSIZE\nEXEC")));
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| {
-            world.with(core, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold))
-        })
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     hold(&world, true);
     world.settle();
@@ -744,7 +735,7 @@ impl Scenario {
         self.world.settle();
         // A client that was paused or blocked may issue another CLIENT PAUSE.
         loop {
-            cores.clone().for_each(|core| self.world.with(core, |shard, _| shard.mode_switch().unpause()));
+            cores.clone().for_each(|core| self.world.with(core, |shard, _| shard.unpause()));
             self.world.now_ms += 1000;
             self.world.settle();
             cores.clone().for_each(|core| self.world.expire(core));

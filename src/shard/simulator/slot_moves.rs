@@ -108,14 +108,14 @@ fn a_move_gives_up_in_time() {
     let (mover, writer, reader) = (world.connect(0), world.connect(1), world.connect(1));
     world.send(writer, &format!("MSET {here} late {there} late"));
     (0..2).for_each(|core| {
-        world.with(core, |shard, _| shard.mode_switch().hold_writes(crate::shard::WritePauseReason::Failover, true))
+        world.with(core, |shard, _| shard.hold_writes(crate::shard::WritePauseReason::Failover, true))
     });
     assert!(move_to(&mut world, mover, "0 16384").starts_with("-BUSY"));
     world.send(reader, &format!("GET {here}"));
     world.settle();
     assert_eq!(world.replies(reader), "$5 block ");
     (0..2).for_each(|core| {
-        world.with(core, |shard, _| shard.mode_switch().hold_writes(crate::shard::WritePauseReason::Failover, false))
+        world.with(core, |shard, _| shard.hold_writes(crate::shard::WritePauseReason::Failover, false))
     });
     assert_eq!(move_to(&mut world, mover, "0 16384"), "*2 :0 :16384 ");
     assert_eq!(world.replies(writer), "+OK ");

@@ -186,7 +186,7 @@ impl Scenario {
     }
 
     fn hold_writes(&self, core: usize, hold: bool) {
-        self.world.with(core, |shard, _| shard.mode_switch().hold_writes(WritePauseReason::Failover, hold));
+        self.world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     }
 
     fn maybe_kill_client(&mut self) {

@@ -58,7 +58,7 @@ impl World {
         for core in 0..shards {
             world.with(core, |shard, io| {
                 shard.become_replica(io);
-                shard.mode_switch().set_link_up(true);
+                shard.set_link_up(true);
             });
         }
         world.upstream = Some(world.with(0, |shard, _| Upstream {

@@ -232,7 +232,7 @@ impl World {
     pub(super) fn run_tasks(&mut self, core: usize) -> bool {
         let any = testing::run_tasks(&self.cores[core]);
         self.with(core, |shard, io| {
-            shard.log_sender().close_log(io);
+            shard.close_log(io);
             testing::flush(io);
         });
         self.take_log();
@@ -361,7 +361,7 @@ impl World {
         replica.now_ms = self.now_ms;
         replica.with(0, |shard, io| {
             shard.become_replica(io);
-            shard.mode_switch().set_link_up(true);
+            shard.set_link_up(true);
         });
         assert!(self.log.keys().copied().eq(0..self.log.len() as u64), "numbers without gaps");
         let (mut stream, mut selected) = (Vec::new(), 0);

@@ -16,7 +16,6 @@ use std::time::Duration;
 use super::blocked_clients::plan_of_blocked;
 use super::due_moves::keys_of_move;
 use super::in_progress::Work;
-use super::{Rounds, Transactions};
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
@@ -24,26 +23,16 @@ use crate::commands::{Error, Handler};
 use crate::keyspace::{Hasher, Kind};
 use crate::observe::stats::CallResult;
 use crate::resp::Args;
-use crate::runtime::{Core, SocketId};
-use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
+use crate::runtime::Core;
+use crate::session::client::{Blocked, Client, Connection, PauseReason, ReplyStart};
 use crate::session::credit::Dropped;
 use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
 use crate::shard::clients::credit::Need;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::{Acknowledged, ControlRequest};
-use crate::shard::data::Data;
-use crate::shard::failover::Failover;
 use crate::shard::pipeline::admission::redirect::redirect_error;
-use crate::shard::pipeline::admission::{Gates, gate_keeper};
 use crate::shard::pipeline::call::Call;
-use crate::shard::pipeline::fairness::Fairness;
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::monitor::Monitors;
 use crate::shard::push::pubsub::PubSub;
-use crate::shard::push::tracking::Tracking;
-use crate::shard::rebalance::client_moves::ClientMoves;
-use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice, send_to_control};
 use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
@@ -93,25 +82,7 @@ pub(crate) fn record_wait_number(clients: &mut ClientTable, io: &mut ShardIo, wa
     }
 }
 
-/// Begins and ends the waits of blocked clients. It never runs their commands.
-pub(in crate::shard) struct Waits<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    clients: &'a mut ClientTable,
-    fairness: &'a mut Fairness,
-    moves: &'a mut ClientMoves,
-    pauses: &'a Pauses,
-    pubsub: &'a mut PubSub,
-    tracking: &'a Tracking,
-    monitors: &'a Monitors,
-    failover: &'a Failover,
-    metrics: &'a mut Metrics,
-    slot_moves: &'a mut SlotMoves,
-}
-
-impl Waits<'_> {
+impl Shard {
     /// Blocks a client. The locks on its keys are still held, so no change to them is missed.
     fn start_waiting(
         &mut self,
@@ -123,7 +94,7 @@ impl Waits<'_> {
         nanoseconds: u64,
     ) -> Waiter {
         let waiter = self.transactions.blocked.insert(self.env.id, client.socket, block.until_ms);
-        let requests = wait_requests(self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
+        let requests = wait_requests(&self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
             if shard == self.env.id {
                 self.register_waiter(requests);
@@ -151,7 +122,7 @@ impl Waits<'_> {
         client.paused_by.add(PauseReason::BLOCKED);
         // Schedule the client, so that a hang-up in the meantime is noticed.
         self.clients.schedule(client.socket);
-        self.transactions.blocked.set_timer(self.env, self.pauses);
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
         waiter
     }
 
@@ -173,7 +144,7 @@ impl Waits<'_> {
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
     /// stopped being a primary.
     pub(in crate::shard) fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
-        self.with_client(waiter.socket, |waits, client| {
+        self.with_connection(waiter.socket, |shard, Connection { client, .. }| {
             let Some(blocked) = client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter) else { return };
             blocked.ack_wait_id = None;
             let Acknowledged { replicas, local, file_is_gone } = acknowledged.unwrap_or_default();
@@ -185,14 +156,14 @@ impl Waits<'_> {
                 None => Some(ROLE_CHANGED),
                 Some(_) => file_is_gone.then_some(AOF_DISABLED_ERROR),
             };
-            waits.abort_wait(io, client, error);
+            shard.abort_wait(io, client, error);
         });
     }
 
     /// Unregisters a client's blocked command and returns it.
     pub(in crate::shard) fn end_waiting(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Blocked>> {
         let blocked = client.blocked.take()?;
-        self.moves.on_wait_ended(self.env, self.fairness, io, client);
+        self.moves.on_wait_ended(&self.env, &mut self.fairness, io, client);
         let waiter = blocked.waiter;
         if let Some(number) = blocked.ack_wait_id {
             send_to_control(io, ControlRequest::WaitOver(number));
@@ -234,11 +205,11 @@ impl Waits<'_> {
                 Ok(())
             }
         });
-        drop_reply_if_muted(self.clients, self.pubsub, client, start);
+        drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
         if self.metrics.charge_and_should_observe(blocked.nanoseconds) {
-            self.metrics.observe(self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
+            self.metrics.observe(&self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
         }
         self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         true
@@ -252,7 +223,7 @@ impl Waits<'_> {
             UnblockReason::Timeout => None,
             UnblockReason::Error => Some(UNBLOCKED),
         };
-        self.with_client(socket, |waits, client| waits.abort_wait(io, client, error)).unwrap_or(false)
+        self.with_connection(socket, |shard, it| shard.abort_wait(io, &mut it.client, error)).unwrap_or(false)
     }
 
     /// Finishes serving the clients that are blocked on a key of this shard.
@@ -276,27 +247,6 @@ impl Waits<'_> {
         self.set_gates();
     }
 
-    /// Runs `f` on a client. Returns `None` if the client has disconnected.
-    fn with_client<R>(&mut self, socket: SocketId, f: impl FnOnce(&mut Self, &mut Client) -> R) -> Option<R> {
-        let mut connection = self.clients.remove(socket)?;
-        let result = f(self, &mut connection.client);
-        self.clients.insert(connection);
-        Some(result)
-    }
-
-    #[inline]
-    fn rounds(&mut self) -> Rounds<'_> {
-        let counters = &mut self.metrics.stats.counters;
-        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
-    }
-
-    #[inline]
-    fn set_gates(&mut self) {
-        gate_keeper!(self).recompute();
-    }
-}
-
-impl Shard {
     /// Runs a command that may block. All its keys must be available on this shard, without lock conflicts.
     pub(in crate::shard) fn execute_blocking(
         &mut self,
@@ -309,7 +259,7 @@ impl Shard {
         let response = self.run_here(io, client, call, args)?;
         match self.data.blocking_mut().block.take() {
             Some(block) => {
-                self.waits().start_waiting(io, client, call, args, block, response.nanoseconds);
+                self.start_waiting(io, client, call, args, block, response.nanoseconds);
             }
             None => self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response),
         }
@@ -351,7 +301,7 @@ impl Shard {
             && let Err(error) = self.authorizer().authorize(io, client, id, &blocked.args.args())
         {
             client.blocked = Some(blocked);
-            self.waits().end_waiting(io, client);
+            self.end_waiting(io, client);
             self.reject(io, client, id, &error);
             drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
             return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
@@ -377,11 +327,11 @@ impl Shard {
         client.blocked = Some(blocked);
         if still_blocked {
             if has_timed_out {
-                self.waits().abort_wait(io, client, None);
+                self.abort_wait(io, client, None);
             }
             return;
         }
-        if let Some(blocked) = self.waits().end_waiting(io, client) {
+        if let Some(blocked) = self.end_waiting(io, client) {
             self.metrics.record_run(&self.env, &mut self.clients, client, id, &blocked.args.args(), &response);
         }
         drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
@@ -398,10 +348,10 @@ impl Shard {
                 if let Some(redirect) = flags.and_then(|flags| {
                     redirect_error(&shard.env, shard.replication.primary.as_ref(), &connection.client, flags)
                 }) {
-                    shard.waits().abort_wait(io, &mut connection.client, Some(redirect));
+                    shard.abort_wait(io, &mut connection.client, Some(redirect));
                     return;
                 }
-                shard.waits().abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
+                shard.abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
                 shard.clients.end(&mut connection.client);
             });
         }
@@ -412,7 +362,7 @@ impl Shard {
         for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
                 if let Err(error) = shard.cluster.check_blocked(&shard.env, &connection.client) {
-                    shard.waits().abort_wait(io, &mut connection.client, Some(error));
+                    shard.abort_wait(io, &mut connection.client, Some(error));
                 }
             });
         }
@@ -431,34 +381,14 @@ impl Shard {
         while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now.steady_ms) {
             self.with_connection(socket, |shard, connection| {
                 // The data of a dropped reader has arrived in time.
-                !connection.client.is_dropped_reader() && shard.waits().abort_wait(io, &mut connection.client, None)
+                !connection.client.is_dropped_reader() && shard.abort_wait(io, &mut connection.client, None)
             });
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now.steady_ms) {
-            self.mode_switch().unpause();
+            self.unpause();
         }
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         io.tick_again();
-    }
-
-    #[inline]
-    pub(in crate::shard) fn waits(&mut self) -> Waits<'_> {
-        Waits {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            clients: &mut self.clients,
-            fairness: &mut self.fairness,
-            moves: &mut self.moves,
-            pauses: &self.pauses,
-            pubsub: &mut self.pubsub,
-            tracking: &self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            metrics: &mut self.metrics,
-            slot_moves: &mut self.slot_moves,
-        }
     }
 }
 

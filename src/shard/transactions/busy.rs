@@ -125,7 +125,7 @@ impl Shard {
             Waiter::Commands { from, mut batch } => {
                 match &mut batch.block {
                     Some(block) => {
-                        block.watched.iter().for_each(|watched| self.watcher().unwatch_here(watched));
+                        block.watched.iter().for_each(|watched| self.unwatch_here(watched));
                         block.verdict = Verdict::Refused(execabort_error_for(&error));
                     }
                     None => refuse_commands(&mut self.metrics.stats, &mut batch, &error),
@@ -162,7 +162,7 @@ impl Shard {
             }
             Work::Task { sender, .. } => sender.send(Err(error)),
             Work::Script(job) => self.on_script_transaction(io, job, Err(error)),
-            Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Err(error)),
+            Work::Sequenced { bundles, .. } => self.on_bundle_locked(*bundles, Err(error)),
             Work::Step { .. } | Work::Serve { .. } | Work::ServeDropped(_) => {
                 unreachable!("this kind of work is never refused")
             }

@@ -10,7 +10,6 @@
 
 use super::Transactions;
 use super::in_progress::Work;
-use super::lending::Lender;
 use super::locks::{Job, Waiter};
 use super::whole_node::WholeNodeLock;
 use crate::keyspace::ExpiryMode;
@@ -129,7 +128,7 @@ impl Transactor<'_> {
             unreachable!("only granted check-outs are checked in");
         };
         if shard == self.env.id {
-            self.lender().on_check_in(io, checkout);
+            self.observed_keys().on_check_in(io, checkout);
         } else {
             io.post(shard, Message::CheckIn(checkout));
         }
@@ -202,7 +201,7 @@ impl Transactor<'_> {
             !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.transactions.may_wake_client(key));
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
         if from != self.env.id {
-            self.lender().lend(io, &mut checkout);
+            self.observed_keys().lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout)
     }
@@ -233,12 +232,6 @@ impl Transactor<'_> {
         } else {
             Some(self.begin_transaction(io, plan, work))
         };
-    }
-
-    #[inline]
-    fn lender(&mut self) -> Lender<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
-        Lender { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
     }
 
     #[inline]
@@ -309,7 +302,7 @@ impl Shard {
             }
             Work::Task { sender, .. } => sender.send(Ok(number)),
             Work::Script(job) => self.on_script_transaction(io, job, Ok(number)),
-            Work::Sequenced { bundles, .. } => self.placer().on_bundle_locked(*bundles, Ok(number)),
+            Work::Sequenced { bundles, .. } => self.on_bundle_locked(*bundles, Ok(number)),
         }
     }
 

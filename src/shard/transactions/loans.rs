@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::due_moves::{hold_until_check_in, may_wake_move};
-use super::lending::Lender;
 use crate::keyspace::{Change, KeyHash, LentTable};
 use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
+use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::mesh::tasks::ask;
 use crate::shard::push::tracking::Tracking;
 use crate::shard::{Env, Message, Shard, ShardIo};
@@ -69,8 +69,9 @@ impl Loans {
 
     /// Borrows tables, all in one round trip. Returns `None` only if the process exits first.
     pub(crate) async fn borrow(&mut self, core: &Rc<Core<Shard>>, wanted: &[TableId]) -> Option<()> {
-        let request =
-            |&TableId { owner, db }| (owner, ask(core, owner, move |shard, io| shard.lender().lend_table(io, db)));
+        let request = |&TableId { owner, db }| {
+            (owner, ask(core, owner, move |shard, io| shard.observed_keys().lend_table(io, db)))
+        };
         let requests: Vec<_> = wanted.iter().map(request).collect();
         for (owner, answer) in requests {
             let (table, readers) = answer.await?;
@@ -147,11 +148,11 @@ impl Loans {
     }
 }
 
-impl Lender<'_> {
+impl ObservedKeys<'_> {
     fn lend_table(&mut self, io: &mut ShardIo, db: usize) -> (LentTable, Option<Box<tracking::Table>>) {
         // The hooks of earlier changes need the keys and their readers.
         if !self.data.keyspace().changes.is_empty() {
-            self.observed_keys().process_key_changes(io, None);
+            self.process_key_changes(io, None);
         }
         (self.data.keyspace_mut().lend_table(db, self.env.now.unix_ms), self.tracking.lend_table())
     }
@@ -162,10 +163,10 @@ impl Shard {
         loan.tables.into_iter().for_each(|table| self.data.keyspace_mut().take_back_table(table));
         // The hooks forget the readers of changed keys. They run first, because any such reader in the returned
         // tracking table has read the key after the change.
-        self.lender().on_check_in(io, loan.checkout);
+        self.observed_keys().on_check_in(io, loan.checkout);
         self.tracking.take_back_table(*readers);
         if !self.tracking.table().is_empty() {
-            self.read_tracker().on_tracking_table_grown();
+            self.on_tracking_table_grown();
         }
     }
 }

@@ -18,8 +18,8 @@
 //! | `postponed` | work that waits for a client pause to end |
 //! | `busy` | BUSY errors for work that waits for a long script |
 //!
-//! [`Transactions`] owns the state. The views [`Transactor`], [`lending::Lender`], [`Rounds`], [`blocking::Waits`] and
-//! [`watch::Watcher`] change it and other parts, and only queue the work that can continue. [`Shard`] runs it.
+//! [`Transactions`] owns the state. The views [`Transactor`] and [`Rounds`] change it and other parts, and only queue
+//! the work that can continue. [`Shard`] runs it.
 //!
 //! Invariants
 //! - Commands and MULTI blocks are strictly serialisable, wherever their keys are.

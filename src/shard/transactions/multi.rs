@@ -126,9 +126,9 @@ impl Shard {
                     Server::Multi => begin_block(&mut shard.batches, client),
                     Server::Discard => {
                         forget_block(&mut shard.batches, client).ok_or(DISCARD_WITHOUT_MULTI_ERROR)?;
-                        shard.watcher().unwatch(io, client);
+                        shard.unwatch(io, client);
                     }
-                    _ => shard.watcher().unwatch(io, client),
+                    _ => shard.unwatch(io, client),
                 }
                 Writer::new(out, client.session.proto).ok();
                 Ok(())
@@ -183,7 +183,7 @@ impl Shard {
         };
         if let Err(error) = refused {
             self.batches.recycle(batch);
-            self.watcher().forget_watched(io, watched);
+            self.forget_watched(io, watched);
             return Err(error);
         }
         // If ACL rules deny some of the queued commands, run the MULTI block on the client's shard. Only that shard can
@@ -225,7 +225,7 @@ impl Shard {
         }
         let broken = !watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
         if !watched.is_empty() {
-            self.watcher().forget_watched(io, watched);
+            self.forget_watched(io, watched);
         }
         if needs == Needs::RemoteReplies {
             // The MULTI block will wait for replies from other shards, so pause the client's later commands as for a
@@ -429,7 +429,7 @@ impl Shard {
         }
         let watched = std::mem::take(&mut client.block.unwatch_after);
         if !watched.is_empty() {
-            self.watcher().forget_watched(io, watched);
+            self.forget_watched(io, watched);
         }
         if !deferred_pushes.is_empty() {
             push_message(&self.env, &mut self.clients, client, &deferred_pushes);
@@ -454,7 +454,7 @@ impl Shard {
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.observed_keys().is_unchanged(io, watched));
-        block.watched.iter().for_each(|watched| self.watcher().unwatch_here(watched));
+        block.watched.iter().for_each(|watched| self.unwatch_here(watched));
         let traits = traits_of(&self.env, &batch.requests);
         block.verdict = decide_verdict(&self.env, self.gates, &self.cluster, &mut self.data, batch, traits, broken);
         let runs = matches!(block.verdict, Verdict::Runs);

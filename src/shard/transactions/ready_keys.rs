@@ -92,7 +92,7 @@ impl Shard {
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
         if self.pauses.is_paused() {
             self.rounds().park(name);
-            return self.waits().end_round(name);
+            return self.end_round(name);
         }
         let value = self
             .transactions
@@ -102,15 +102,15 @@ impl Shard {
         let (kind, value) = value
             .map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value, self.env.now.unix_ms)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else {
-            return self.waits().end_round(name);
+            return self.end_round(name);
         };
         if turn.waiter.shard == self.env.id {
             return self.take_turn(io, Serving { turn, name, offer: None });
         }
         let readers = self.transactions.waiters.batched_readers(name, turn, &value, READERS_PER_VISIT);
-        let Some(key) = self.transactions.waiters.key(name) else { return self.waits().end_round(name) };
+        let Some(key) = self.transactions.waiters.key(name) else { return self.end_round(name) };
         let mut checkout = Box::new(CheckOut::for_key(turn.waiter.socket, name.db, name.key_hash(), key));
-        self.lender().lend(io, &mut checkout);
+        self.observed_keys().lend(io, &mut checkout);
         let offer = ReadyKey { turn, readers, name, checkout, postponed: false };
         io.post(turn.waiter.shard, Message::ReadyKey(Box::new(offer)));
     }
@@ -138,7 +138,7 @@ impl Shard {
         checkout.ticket = self.transactions.locks.try_acquire(&checkout.claims);
         checkout.granted = checkout.ticket.is_some();
         if checkout.granted && to != self.env.id {
-            self.lender().lend(io, &mut checkout);
+            self.observed_keys().lend(io, &mut checkout);
         }
         self.transactions.locks.update_gate(&mut self.gates);
         self.notify(io, to, Notice::SecondKey(serving, checkout));
@@ -193,7 +193,7 @@ impl Shard {
             self.data.absorb_borrowed_stats();
         }
         match second {
-            Some((owner, checkout)) if owner == here => self.lender().on_check_in(io, checkout),
+            Some((owner, checkout)) if owner == here => self.observed_keys().on_check_in(io, checkout),
             Some((owner, mut checkout)) => {
                 if checkout.changes.iter().any(|(change, _)| may_wake_move(&self.env, change.hash, change.what)) {
                     hold_until_check_in(&self.env, &mut checkout);
@@ -214,7 +214,7 @@ impl Shard {
                 offer.postponed = true;
                 io.post(self.env.slots.shard_of(name.slot), Message::ReadyKeyBack(offer));
             }
-            None => self.waits().end_round(name),
+            None => self.end_round(name),
         }
         self.transactor().begin_transaction(io, plan, Work::Serve { turn, name });
     }
@@ -226,7 +226,7 @@ impl Shard {
         self.data.reply_gate_mut().note_returned(&offer.checkout);
         self.observed_keys().process_returned_changes(io, &offer.checkout);
         if offer.postponed {
-            return self.waits().end_round(offer.name);
+            return self.end_round(offer.name);
         }
         self.transactions.ready_keys.continue_last(offer.name);
     }

@@ -3,25 +3,14 @@
 
 use std::rc::Rc;
 
-use super::Transactions;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
-use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::data::Data;
 use crate::shard::data::key_changes::ObservedKeys;
-use crate::shard::failover::Failover;
 use crate::shard::mesh::tasks::TaskCall;
-use crate::shard::pipeline::admission::{Gates, gate_keeper};
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::monitor::Monitors;
-use crate::shard::push::pubsub::PubSub;
-use crate::shard::push::tracking::Tracking;
-use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::server::keys::replace_databases;
-use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
+use crate::shard::{Notice, Shard, ShardIo, post_notice};
 use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode};
@@ -63,23 +52,7 @@ impl ObservedKeys<'_> {
     }
 }
 
-/// Starts and stops watching keys, on the client's shard and on the keys' owner.
-pub(in crate::shard) struct Watcher<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    clients: &'a mut ClientTable,
-    pauses: &'a Pauses,
-    pubsub: &'a mut PubSub,
-    tracking: &'a mut Tracking,
-    monitors: &'a Monitors,
-    failover: &'a Failover,
-    metrics: &'a mut Metrics,
-    slot_moves: &'a mut SlotMoves,
-}
-
-impl Watcher<'_> {
+impl Shard {
     /// Unwatches all of a client's keys, including those that its running MULTI block depended on.
     pub(in crate::shard) fn unwatch(&mut self, io: &mut ShardIo, client: &mut Client) {
         let mut watched = client.block.watched.take();
@@ -129,19 +102,6 @@ impl Watcher<'_> {
         }
     }
 
-    #[inline]
-    fn observed_keys(&mut self) -> ObservedKeys<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
-        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
-    }
-
-    #[inline]
-    fn set_gates(&mut self) {
-        gate_keeper!(self).recompute();
-    }
-}
-
-impl Shard {
     pub(super) fn watch(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let mut new = WatchList::default();
         for key in args.iter_from(1) {
@@ -158,7 +118,7 @@ impl Shard {
         let slots = &self.env.slots;
         let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.env.id;
         if !self.gates.locks && new.iter().all(here) {
-            self.watcher().watch_here(io, &mut new);
+            self.watch_here(io, &mut new);
             new.into_iter().for_each(|watched| client.block.watched.insert(watched));
             return self.answer(client, id, args, |_, client, out| {
                 Writer::new(out, client.session.proto).ok();
@@ -166,24 +126,6 @@ impl Shard {
             });
         }
         self.start_call(client, id, args, move |call| watch_everywhere(call, new));
-    }
-
-    #[inline]
-    pub(in crate::shard) fn watcher(&mut self) -> Watcher<'_> {
-        Watcher {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            pubsub: &mut self.pubsub,
-            tracking: &mut self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            metrics: &mut self.metrics,
-            slot_moves: &mut self.slot_moves,
-        }
     }
 }
 
@@ -218,13 +160,13 @@ async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, 
         let mut claims = Claims::new();
         part.iter().for_each(|watched| claims.add(lock_key(watched.hash), Mode::Shared));
         let watch = move |shard: &mut Shard, io: &mut ShardIo| {
-            shard.watcher().watch_here(io, &mut part);
+            shard.watch_here(io, &mut part);
             part
         };
         match call.on_locked(shard, claims, watch).await {
             Ok(watched) => all.extend(watched),
             Err(error) => {
-                call.here(|shard, io| shard.watcher().forget_watched(io, all));
+                call.here(|shard, io| shard.forget_watched(io, all));
                 return Err(error);
             }
         }
@@ -234,7 +176,7 @@ async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, 
             all.drain(..).for_each(|watched| connection.client.block.watched.insert(watched));
         };
         if shard.with_connection(call.socket, keep).is_none() {
-            shard.watcher().forget_watched(io, all);
+            shard.forget_watched(io, all);
         }
     });
     call.ok()

@@ -29,10 +29,9 @@ use crate::rdb::{self, Reason, Record, Records, Text};
 use crate::script::Libraries;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_STRING_BYTES;
-use crate::shard::modes::ModeSwitch;
 use crate::shard::role::{Loading, Role};
 use crate::shard::scripts::Scripts;
-use crate::shard::{Env, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 use crate::slots::implicit_slot_of;
 use crate::types::{Encodings, Object};
 
@@ -282,15 +281,15 @@ fn install_libraries(env: &Env, libraries: Libraries) {
     }
 }
 
-impl ModeSwitch<'_> {
+impl Shard {
     /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
     /// holds all locks and calls this on every shard.
     pub(in crate::shard) fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
-        self.data.begin_load(self.env, id);
+        self.data.begin_load(&self.env, id);
         if flush {
             let garbage = self.data.keyspace.flush_all();
-            self.data.upkeep.discard(self.env, garbage);
-            install_libraries(self.env, Libraries::default());
+            self.data.upkeep.discard(&self.env, garbage);
+            install_libraries(&self.env, Libraries::default());
             self.note_all_keys_changed(io, 2 * id);
         }
         self.set_loading(loading);
@@ -298,7 +297,7 @@ impl ModeSwitch<'_> {
 
     /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
     pub(in crate::shard) fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
-        if self.data.switch_to_loaded_data(self.env, id) {
+        if self.data.switch_to_loaded_data(&self.env, id) {
             self.serve_loaded_data(io, id);
         }
     }
@@ -315,7 +314,7 @@ impl ModeSwitch<'_> {
     /// Drops a partly loaded data set. The live data stays.
     pub(in crate::shard) fn abort_loading(&mut self, id: u64) {
         if self.data.load.as_ref().is_some_and(|load| load.id == id) {
-            self.data.drop_load(self.env);
+            self.data.drop_load(&self.env);
             self.set_loading(Loading::No);
         }
     }

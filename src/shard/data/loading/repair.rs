@@ -17,7 +17,6 @@ use crate::runtime::Core;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_LOGGED_BYTES_PER_STEP;
 use crate::shard::mesh::tasks::{ask_control, on_all};
-use crate::shard::modes::ModeSwitch;
 use crate::shard::role::Loading;
 use crate::shard::{Shard, ShardIo};
 
@@ -58,7 +57,7 @@ impl StepLog {
 /// executor before the end of the barrier.
 pub(crate) async fn install_repair(core: &Rc<Core<Shard>>, id: u64, mut logs: bool) {
     loop {
-        let steps = on_all(core, move |shard, _| shard.mode_switch().install_some_of_repair(id, logs)).await;
+        let steps = on_all(core, move |shard, _| shard.install_some_of_repair(id, logs)).await;
         let has_more = steps.iter().any(|(has_more, _)| *has_more);
         if logs {
             let commands = steps.into_iter().map(|(_, commands)| commands).collect();
@@ -71,7 +70,7 @@ pub(crate) async fn install_repair(core: &Rc<Core<Shard>>, id: u64, mut logs: bo
     }
 }
 
-impl ModeSwitch<'_> {
+impl Shard {
     /// Installs a part of repair `id`. Returns whether more is left, and the commands if it `logs` and has room for them.
     fn install_some_of_repair(&mut self, id: u64, logs: bool) -> (bool, Option<LogBatch>) {
         let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return (false, None) };
@@ -90,7 +89,7 @@ impl ModeSwitch<'_> {
     pub(in crate::shard) fn finish_repair(&mut self, io: &mut ShardIo, id: u64) {
         rare_path!("a replica is repaired");
         if let Some(load) = self.data.load.take_if(|load| load.id == id) {
-            install_libraries(self.env, load.libraries);
+            install_libraries(&self.env, load.libraries);
             self.serve_loaded_data(io, id);
         }
     }

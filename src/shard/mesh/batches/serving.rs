@@ -341,12 +341,7 @@ impl Shard {
             self.observed_keys().process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
         }
         if call.tracks {
-            self.read_tracker().remember_reads(
-                io,
-                &call,
-                args,
-                Reader::new(from, request.origin.socket, request.origin.sequence),
-            );
+            self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
         }
         if from == CONTROL {
             // The client's shard normally records the statistics. This command came from the control executor, which

@@ -2,16 +2,9 @@
 //! branch.
 
 use crate::base::write_waits::WaitReason;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::data::Data;
+use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
 use crate::shard::data::key_changes::has_key_change_hooks;
-use crate::shard::failover::Failover;
-use crate::shard::push::monitor::Monitors;
-use crate::shard::push::tracking::Tracking;
-use crate::shard::rebalance::slot_moves::SlotMoves;
-use crate::shard::transactions::Transactions;
-use crate::shard::{Env, Shard};
 use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
@@ -73,46 +66,15 @@ impl Gates {
     }
 }
 
-/// The gates, and the parts whose state they summarise.
-pub(in crate::shard) struct GateKeeper<'a> {
-    pub env: &'a Env,
-    pub gates: &'a mut Gates,
-    pub data: &'a mut Data,
-    pub transactions: &'a Transactions,
-    pub pauses: &'a Pauses,
-    pub tracking: &'a Tracking,
-    pub monitors: &'a Monitors,
-    pub failover: &'a Failover,
-    pub slot_moves: &'a SlotMoves,
-}
-
-/// Borrows a [`GateKeeper`] from the shard, or from a view that has the same parts under the same names.
-macro_rules! gate_keeper {
-    ($parts:ident) => {
-        $crate::shard::pipeline::admission::GateKeeper {
-            env: &$parts.env,
-            gates: &mut $parts.gates,
-            data: &mut $parts.data,
-            transactions: &$parts.transactions,
-            pauses: &$parts.pauses,
-            tracking: &$parts.tracking,
-            monitors: &$parts.monitors,
-            failover: &$parts.failover,
-            slot_moves: &$parts.slot_moves,
-        }
-    };
-}
-pub(in crate::shard) use gate_keeper;
-
-impl GateKeeper<'_> {
+impl Shard {
     /// Recomputes the gates (the flags that enable rarely needed checks) from the shard's state.
-    pub(in crate::shard) fn recompute(&mut self) {
-        *self.gates = Gates {
+    pub(crate) fn set_gates(&mut self) {
+        self.gates = Gates {
             monitors: self.monitors.any(),
             tracking: self.tracking.client_count() > 0,
             paused: self.pauses.is_paused(),
             import_mode: self.env.config.import_mode,
-            memory_limit: enforces_maxmemory(self.env),
+            memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
             tier: tier::get().is_some(),
             locks: !self.transactions.lock_table().is_idle(),
@@ -127,16 +89,9 @@ impl GateKeeper<'_> {
         };
         self.data.reply_gate_mut().is_on = self.gates.holds_replies;
         self.data.limit_growth(if self.gates.memory_limit { self.env.config.maxmemory } else { 0 });
-        let watches = has_key_change_hooks(self.env, self.transactions, self.tracking);
+        let watches = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
         let changes = &mut self.data.keyspace_mut().changes;
         changes.set_recording(watches);
         changes.details = self.env.config.notify_keyspace_events.details();
-    }
-}
-
-impl Shard {
-    /// Recomputes the gates after a change to the state that they summarise.
-    pub(crate) fn set_gates(&mut self) {
-        gate_keeper!(self).recompute();
     }
 }

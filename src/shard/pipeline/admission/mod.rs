@@ -60,7 +60,6 @@ pub(crate) mod node_state;
 pub(crate) mod redirect;
 
 pub(crate) use gates::Gates;
-pub(in crate::shard) use gates::{GateKeeper, gate_keeper};
 use redirect::redirect_error;
 use tracing::warn;
 

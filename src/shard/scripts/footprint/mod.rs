@@ -21,23 +21,11 @@ use crate::keyspace::{Changes, Hasher, KeyHash, UndoLog};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::session::hold::{Hold, UnloggedWrite};
-use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
-use crate::shard::cluster::{ClusterPart, ScriptSlots};
+use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
-use crate::shard::data::key_changes::ObservedKeys;
-use crate::shard::failover::Failover;
 use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
-use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
-use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::ReadTracker;
-use crate::shard::push::monitor::Monitors;
-use crate::shard::push::pubsub::{PubSub, Publisher};
-use crate::shard::push::tracking::{Invalidator, Tracking};
 use crate::shard::rebalance::key_usage::KeySample;
-use crate::shard::rebalance::slot_moves::SlotMoves;
-use crate::shard::transactions::Transactions;
 use crate::shard::transactions::loans::Loans;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
@@ -301,28 +289,10 @@ impl Scripts {
     }
 }
 
-/// Shows a script to the rest of the node: its locks when it is suspended, and its deferred effects once it cannot be
-/// rolled back.
-pub(super) struct ScriptEffects<'a> {
-    env: &'a Env,
-    gates: &'a mut Gates,
-    data: &'a mut Data,
-    transactions: &'a mut Transactions,
-    clients: &'a mut ClientTable,
-    pauses: &'a Pauses,
-    pubsub: &'a mut PubSub,
-    tracking: &'a mut Tracking,
-    monitors: &'a Monitors,
-    failover: &'a Failover,
-    cluster: &'a mut ClusterPart,
-    metrics: &'a mut Metrics,
-    slot_moves: &'a SlotMoves,
-}
-
-impl ScriptEffects<'_> {
+impl Shard {
     /// Locks the keys that the script has touched, because other commands are about to run. Returns false if a
     /// sequenced command on one of them has taken effect meanwhile, in which case the script must be rolled back.
-    pub(super) fn suspend(
+    pub(super) fn suspend_script(
         &mut self,
         io: &mut ShardIo,
         invocation: &Invocation,
@@ -332,7 +302,7 @@ impl ScriptEffects<'_> {
         footprint.was_suspended = true;
         if !footprint.unlocked.is_empty() {
             let Some(ticket) = self.transactions.locks.try_acquire(&footprint.unlocked) else { return false };
-            self.transactions.locks.update_gate(self.gates);
+            self.transactions.locks.update_gate(&mut self.gates);
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
@@ -347,11 +317,11 @@ impl ScriptEffects<'_> {
         };
         if footprint.holds_whole_node && (owners_need_tables || footprint.is_too_large()) {
             if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
-                footprint.unlogged = self.data.reply_gate_mut().begin_unlogged_write(self.env);
+                footprint.unlogged = self.data.reply_gate_mut().begin_unlogged_write(&self.env);
             }
             self.apply_deferred_effects(io, invocation, footprint);
             footprint.deferred_bytes = 0;
-            footprint.loans.return_tables(self.data, self.tracking, io);
+            footprint.loans.return_tables(&mut self.data, &mut self.tracking, io);
         }
         true
     }
@@ -375,8 +345,10 @@ impl ScriptEffects<'_> {
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
                         match known.and_then(|known| known.transaction) {
-                            Some(number) => self.transactions.in_progress.note_for_owner(self.env, number, change, key),
-                            None => footprint.loans.note_for_owner(self.env, change, key),
+                            Some(number) => {
+                                self.transactions.in_progress.note_for_owner(&self.env, number, change, key)
+                            }
+                            None => footprint.loans.note_for_owner(&self.env, change, key),
                         }
                     }
                     self.data.borrowed().changes.recycle(changes);
@@ -384,51 +356,17 @@ impl ScriptEffects<'_> {
                 Effect::Publish { kind, channel, payload } => {
                     self.publisher().publish_now(io, kind, &channel, &payload);
                     if footprint.slots.is_some() {
-                        self.cluster.publish_on_bus(self.env, io, kind, &channel, payload.into());
+                        self.cluster.publish_on_bus(&self.env, io, kind, &channel, payload.into());
                     }
                 }
-                Effect::MonitorLine(line) => self.monitors.send(self.env, self.clients, self.pubsub, io, &line),
-                Effect::TrackedRead(call, args, reader) => {
-                    self.read_tracker().remember_reads(io, &call, &args.args(), reader)
+                Effect::MonitorLine(line) => {
+                    self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &line)
                 }
+                Effect::TrackedRead(call, args, reader) => self.remember_reads(io, &call, &args.args(), reader),
             }
         }
     }
 
-    #[inline]
-    fn invalidator(&mut self) -> Invalidator<'_> {
-        Invalidator { tracking: self.tracking, env: self.env, clients: self.clients }
-    }
-
-    #[inline]
-    fn observed_keys(&mut self) -> ObservedKeys<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
-        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
-    }
-
-    #[inline]
-    fn publisher(&mut self) -> Publisher<'_> {
-        Publisher { pubsub: self.pubsub, env: self.env, clients: self.clients, slot_stats: &mut self.metrics.slots }
-    }
-
-    #[inline]
-    fn read_tracker(&mut self) -> ReadTracker<'_> {
-        ReadTracker {
-            env: self.env,
-            gates: self.gates,
-            data: self.data,
-            transactions: self.transactions,
-            clients: self.clients,
-            pauses: self.pauses,
-            tracking: self.tracking,
-            monitors: self.monitors,
-            failover: self.failover,
-            slot_moves: self.slot_moves,
-        }
-    }
-}
-
-impl Shard {
     #[inline]
     pub(super) fn key_claims(&mut self) -> KeyClaims<'_> {
         KeyClaims {
@@ -466,7 +404,7 @@ impl Shard {
             let outer = self
                 .pubsub
                 .fix_audience_of_script(&self.clients, invocation.in_block.then_some(invocation.origin.socket));
-            self.script_effects().apply_deferred_effects(io, invocation, &mut footprint);
+            self.apply_deferred_effects(io, invocation, &mut footprint);
             self.pubsub.fix_audience(outer);
         }
         if invocation.in_block {
@@ -490,24 +428,5 @@ impl Shard {
         }
         footprint.tickets.drain(..).for_each(|ticket| self.rounds().release_lock(ticket));
         self.scripts.recycle(footprint);
-    }
-
-    #[inline]
-    pub(super) fn script_effects(&mut self) -> ScriptEffects<'_> {
-        ScriptEffects {
-            env: &self.env,
-            gates: &mut self.gates,
-            data: &mut self.data,
-            transactions: &mut self.transactions,
-            clients: &mut self.clients,
-            pauses: &self.pauses,
-            pubsub: &mut self.pubsub,
-            tracking: &mut self.tracking,
-            monitors: &self.monitors,
-            failover: &self.failover,
-            cluster: &mut self.cluster,
-            metrics: &mut self.metrics,
-            slot_moves: &self.slot_moves,
-        }
     }
 }
