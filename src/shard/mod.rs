@@ -309,6 +309,7 @@ impl Service for Shard {
             self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters);
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
+        self.debug_assert_gates();
         self.metrics.end_tick();
         self.time_write_waits();
         self.data.schedule_eviction(&self.env, io);
@@ -435,7 +436,7 @@ impl Shard {
         if previous.import_mode != self.env.config.import_mode {
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
-        self.set_gates();
+        self.follow_config_and_role();
         self.evictor().on_reconfigured(&previous);
     }
 

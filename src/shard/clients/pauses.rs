@@ -4,6 +4,8 @@ use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
+use crate::shard::data::Data;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Shard};
 
@@ -106,22 +108,26 @@ impl Pauses {
         client.paused_by.add(PauseReason::PAUSE);
         self.waiting.push(client.socket);
     }
+
+    /// Sets the gate and the expiry mode after a pause has begun or ended.
+    fn apply(&self, env: &Env, gates: &mut Gates, data: &mut Data) {
+        gates.paused = self.is_paused();
+        data.reset_expiry_mode(env, self);
+    }
 }
 
 impl Shard {
     /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
     pub(in crate::shard) fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
-        self.set_gates();
+        self.pauses.apply(&self.env, &mut self.gates, &mut self.data);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
     }
 
     /// Ends CLIENT PAUSE on this shard.
     pub(in crate::shard) fn unpause(&mut self) {
         self.pauses.by_client = None;
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
-        self.set_gates();
+        self.pauses.apply(&self.env, &mut self.gates, &mut self.data);
         self.lock_for_removal();
         self.rounds().unpark();
         self.evictor().enforce_maxmemory();
@@ -134,14 +140,14 @@ impl Shard {
     pub(in crate::shard) fn hold_writes(&mut self, why: WritePauseReason, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
         self.failover.resignation.end_drain(&self.env, &mut self.clients);
+        self.update_guard();
         self.apply_holds();
     }
 
     /// Updates the shard after the node's reasons for pausing writes have changed.
     pub(in crate::shard) fn apply_holds(&mut self) {
         if self.pauses.is_paused() {
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
-            self.set_gates();
+            self.pauses.apply(&self.env, &mut self.gates, &mut self.data);
         } else {
             self.unpause();
         }

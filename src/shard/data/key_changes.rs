@@ -99,11 +99,17 @@ impl ObservedKeys<'_> {
     #[inline]
     pub(in crate::shard) fn rounds(&mut self) -> Rounds<'_> {
         let counters = &mut self.metrics.stats.counters;
-        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.pauses, self.gates, counters)
+        Rounds::new(self.transactions, self.env, self.data.keyspace(), self.gates, counters)
     }
 }
 
 impl Shard {
+    /// Makes the keyspace record changes exactly if a hook is active. Call this after adding or removing a hook.
+    pub(in crate::shard) fn update_recording(&mut self) {
+        let has_hooks = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
+        self.data.keyspace.changes.set_recording(has_hooks);
+    }
+
     #[inline]
     pub(in crate::shard) fn observed_keys(&mut self) -> ObservedKeys<'_> {
         let Shard { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;

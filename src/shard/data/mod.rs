@@ -139,11 +139,6 @@ impl Data {
         self.configure_tier(config);
     }
 
-    /// Sets the `maxmemory` that commands see. It is 0 on a node that does not enforce the directive, such as a replica.
-    pub(super) fn limit_growth(&mut self, maxmemory: u64) {
-        self.encodings.memory.maxmemory = maxmemory as usize;
-    }
-
     /// Calls a command's handler and logs its writes. Returns its outcome and whether it changed data.
     #[inline(always)]
     pub(super) fn run(
@@ -410,11 +405,6 @@ impl Data {
     #[inline]
     pub(super) fn snapshots_mut(&mut self) -> &mut snapshot::Snapshots {
         &mut self.snapshots
-    }
-
-    #[inline]
-    pub(super) fn reply_gate(&self) -> &reply_gate::ReplyGate {
-        &self.reply_gate
     }
 
     #[inline]

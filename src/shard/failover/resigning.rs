@@ -99,7 +99,7 @@ pub(crate) async fn drain(core: &Rc<Core<Shard>>) {
     let is_busy = move |shard: &mut Shard, _: &mut ShardIo| {
         if shard.failover.resignation.drains_until_ms != Some(until_ms) {
             shard.failover.resignation.begin_drain(&shard.env, &shard.clients, until_ms);
-            shard.set_gates();
+            shard.update_guard();
         }
         let Shard { env, clients, failover, .. } = shard;
         clients

@@ -262,10 +262,7 @@ impl Shard {
                 self.client_memory.await_credit(&self.env, socket, Need::Remote(from), bytes)
             }
             Notice::BusMessagesDelivered(messages) => drop(messages),
-            Notice::Monitors(count) => {
-                self.monitors.set_count(from, count);
-                self.set_gates();
-            }
+            Notice::Monitors(count) => self.monitors.set_count(&mut self.gates, from, count),
             Notice::MonitorLine(line) => {
                 self.monitors.write_to_local_monitors(&self.env, &mut self.clients, &mut self.pubsub, &line)
             }
@@ -275,11 +272,11 @@ impl Shard {
             }
             Notice::TracksPrefixes(socket, settings) => {
                 self.tracking.add_prefixes(tracker(socket), &settings);
-                self.set_gates();
+                self.update_recording();
             }
             Notice::UntracksPrefixes(socket, settings) => {
                 self.tracking.remove_prefixes(tracker(socket), &settings);
-                self.set_gates();
+                self.update_recording();
             }
             Notice::RedirectLost(socket) => self.invalidator().on_redirect_lost(socket),
             Notice::Flushed(flush) => self.invalidator().on_flush(flush),

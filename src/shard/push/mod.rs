@@ -64,7 +64,7 @@ impl Shard {
     /// Turns on change recording and enforces the size limit after the tracking table has grown.
     pub(super) fn on_tracking_table_grown(&mut self) {
         if !self.data.keyspace().changes.is_recording() {
-            self.set_gates();
+            self.update_recording();
         }
         self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
         self.fit_tracking_table(0);
@@ -86,7 +86,7 @@ impl Shard {
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
         } else if self.data.keyspace().changes.is_recording() {
-            self.set_gates();
+            self.update_recording();
         }
     }
 

@@ -15,6 +15,7 @@ use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 
 /// The node's MONITOR clients.
@@ -60,8 +61,9 @@ impl Monitors {
     }
 
     /// Records the number of monitors that a shard has announced.
-    pub(crate) fn set_count(&mut self, shard: usize, count: usize) {
+    pub(crate) fn set_count(&mut self, gates: &mut Gates, shard: usize, count: usize) {
         self.everywhere[shard] = count;
+        gates.monitors = self.any();
     }
 
     /// Sends a line to the monitors on all shards.

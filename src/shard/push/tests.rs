@@ -18,6 +18,7 @@ use crate::runtime::{SocketId, testing};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::session::table::ClientTable;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, ShardIo, Shared};
 use crate::slots::SlotMap;
 use crate::tracking::{Place, Reader, Settings};
@@ -62,7 +63,9 @@ fn a_read_is_invalidated_once() {
     let (env, mut io, mut clients) = setup_with_one_client();
     let mut tracking = Tracking::new(1);
     tracking.set_shards(1);
-    clients.with_client(SOCKET, |_, client| tracking.enable(&env, &mut io, client, Settings::default()));
+    let mut gates = Gates::default();
+    clients.with_client(SOCKET, |_, client| tracking.enable(&env, &mut gates, &mut io, client, Settings::default()));
+    assert!(gates.tracking);
     tracking.remember_keys(&env, &[b"k"[..].into()], Reader::new(0, SOCKET, 0));
     for expected in [">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n", ""] {
         let mut invalidator = Invalidator { tracking: &mut tracking, env: &env, clients: &mut clients };

@@ -9,6 +9,7 @@ use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
 use crate::shard::data::{Data, MovedData};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::scripts::is_script;
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
@@ -66,6 +67,11 @@ pub(crate) struct SlotMoves {
 }
 
 impl SlotMoves {
+    pub(super) fn enter_phase(&mut self, gates: &mut Gates, phase: Phase) {
+        self.phase = phase;
+        gates.moving = self.is_on();
+    }
+
     /// Returns whether new commands are held back.
     pub(crate) fn is_on(&self) -> bool {
         self.phase != Phase::Idle
@@ -119,11 +125,6 @@ pub(super) struct SlotData {
 }
 
 impl Shard {
-    pub(super) fn enter_phase(&mut self, phase: Phase) {
-        self.slot_moves.phase = phase;
-        self.set_gates();
-    }
-
     /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
     pub(super) fn adopt_slot_map(&mut self, map: &SlotMap) {
         let slots = map.slots_of(self.env.id);
@@ -134,7 +135,10 @@ impl Shard {
 
     pub(super) fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
         let (queues, versions) = self.transactions.take_slots(slots);
-        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.tracking.take_slots(slots) }
+        let keys = self.data.take_slots(slots);
+        let readers = self.tracking.take_slots(slots);
+        self.update_recording();
+        SlotData { keys, queues, versions, readers }
     }
 
     pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
@@ -150,7 +154,7 @@ impl Shard {
         // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its
         // clients still have to be served.
         names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
-        self.set_gates();
+        self.update_recording();
     }
 
     /// Resumes commands after a move.
@@ -168,7 +172,7 @@ impl Shard {
     /// Enters `phase`, in which every key is on the shard that the slot map names. Then notifies the keys' owners about
     /// the clients that stopped blocking or watching meanwhile.
     pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
-        self.enter_phase(phase);
+        self.slot_moves.enter_phase(&mut self.gates, phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
         self.forget_watched(io, unwatched);
         for waiter in std::mem::take(&mut self.slot_moves.unblocked) {

@@ -160,7 +160,7 @@ impl Shard {
                 if closes_clients && self.env.leads_group() {
                     self.close_clients_of_primary(io);
                 }
-                self.set_gates();
+                self.update_guard();
             }
             Order::PrimaryView(view) => {
                 self.failover.set_view(view);
@@ -168,7 +168,7 @@ impl Shard {
             }
             Order::HandedOver => self.failover.resignation.is_orderly = self.env.leads_group(),
             Order::EndDeposedScripts => self.scripts.end_deposed_scripts(&self.env),
-            Order::DiskTroubleChanged => self.set_gates(),
+            Order::DiskTroubleChanged => self.update_guard(),
             Order::ObserveLatency { event, latency_ms } => {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)
             }

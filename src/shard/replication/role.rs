@@ -58,7 +58,7 @@ impl Shard {
 
     pub(in crate::shard) fn set_loading(&mut self, loading: Loading) {
         self.env.loading = loading;
-        self.set_gates();
+        self.update_guard();
         // While loading, use the kernel's default scheduling slice, so as to give way to other processes on this CPU,
         // which may include the primary.
         let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
@@ -79,7 +79,7 @@ impl Shard {
             }
         }
         self.data.reset_expiry_mode(&self.env, &self.pauses);
-        self.set_gates();
+        self.follow_config_and_role();
         self.lock_for_removal();
         self.cluster.release_held(&self.env, &mut self.clients);
         self.data.update_miss_ratio(&self.env);

@@ -130,7 +130,7 @@ impl Shard {
     /// Updates this shard's admission flags and retries deferred work, after a long script has ended or passed
     /// `busy-reply-threshold`.
     pub(in crate::shard) fn on_long_scripts_changed(&mut self, io: &mut ShardIo) {
-        self.set_gates();
+        self.update_guard();
         self.transactions.queue_deferred(&mut self.gates, &mut self.metrics.stats.counters);
         io.tick_again();
         self.queue_removal_step();

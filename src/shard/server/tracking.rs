@@ -32,15 +32,15 @@ impl Shard {
         };
         let mut settings = options.apply(client.tracking.as_deref())?;
         settings.redirect = redirect;
-        self.tracking.enable(&self.env, io, client, settings);
-        self.set_gates();
+        self.tracking.enable(&self.env, &mut self.gates, io, client, settings);
+        self.update_recording();
         Ok(())
     }
 
     /// Turns a client's tracking off, if it is on.
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if self.tracking.disable(&self.env, io, client) {
-            self.set_gates();
+        if self.tracking.disable(&self.env, &mut self.gates, io, client) {
+            self.update_recording();
         }
     }
 

@@ -143,7 +143,10 @@ fn world_with_keyspace_events() -> World {
     let world = World::new(2);
     for core in 0..2 {
         let events = KeyspaceEvents::parse("KA").expect("valid letters");
-        world.with(core, |shard, _| Arc::make_mut(&mut shard.env.config).notify_keyspace_events = events);
+        world.with(core, |shard, _| {
+            Arc::make_mut(&mut shard.env.config).notify_keyspace_events = events;
+            shard.follow_config_and_role();
+        });
     }
     world
 }

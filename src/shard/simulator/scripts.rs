@@ -259,7 +259,7 @@ fn a_script_that_keeps_meeting_locks_takes_the_whole_node() {
     let lock = |key: &String| {
         world.with(0, |shard, _| {
             let key = lock_key(shard.data.keyspace().hasher().hash(key.as_bytes()));
-            shard.transactions.locks.try_acquire(&Claims::one(key, Mode::Exclusive)).unwrap()
+            shard.transactions.locks.try_acquire(&mut shard.gates, &Claims::one(key, Mode::Exclusive)).unwrap()
         })
     };
     let tickets: Vec<_> = keys.iter().map(lock).collect();

@@ -229,7 +229,7 @@ impl Shard {
     /// Finishes serving the clients that are blocked on a key of this shard.
     pub(super) fn end_round(&mut self, name: KeyId) {
         if self.rounds().end(name) && self.transactions.waiters.is_empty() {
-            self.set_gates();
+            self.update_recording();
         }
     }
 
@@ -238,13 +238,13 @@ impl Shard {
         for WaitRequest { turn, name, key, want } in requests {
             self.transactions.waiters.wait(name, &key, turn, want);
         }
-        self.set_gates();
+        self.update_recording();
     }
 
     /// Removes a blocked command from the wait queues of its keys, on the shard that owns them.
     pub(in crate::shard) fn remove_waiter(&mut self, waiter: Waiter) {
         self.transactions.waiters.leave(waiter);
-        self.set_gates();
+        self.update_recording();
     }
 
     /// Runs a command that may block. All its keys must be available on this shard, without lock conflicts.

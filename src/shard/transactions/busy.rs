@@ -109,7 +109,7 @@ impl Shard {
                 self.notify(io, shard, Notice::TransactionIsStuck(transaction, script.clone()));
             }
             for ticket in self.transactions.locks.refusable_waiters(busy) {
-                if let Some(waiter) = self.transactions.locks.cancel(ticket) {
+                if let Some(waiter) = self.transactions.locks.cancel(&mut self.gates, ticket) {
                     self.refuse_waiter(io, waiter, script.kind.busy());
                 }
             }

@@ -180,12 +180,11 @@ impl Transactor<'_> {
             self.data.reset_expiry_mode(self.env, self.pauses);
         } else if checkout.waits {
             self.transactions.locks.queue_check_out(self.gates, &mut self.metrics.stats.counters, from, checkout);
-        } else if let Some(ticket) = self.transactions.locks.try_acquire(&checkout.claims) {
+        } else if let Some(ticket) = self.transactions.locks.try_acquire(self.gates, &checkout.claims) {
             self.hand_out(io, from, Some(ticket), checkout).debug_assert_unchanged();
         } else {
             self.answer_check_out(io, from, checkout).debug_assert_unchanged();
         }
-        self.transactions.locks.update_gate(self.gates);
     }
 
     fn hand_out(
@@ -308,7 +307,7 @@ impl Shard {
 
     /// Runs `job` under a lock on this shard, immediately if the lock is free.
     pub(in crate::shard) fn run_locked(&mut self, io: &mut ShardIo, claims: &Claims, job: Job) {
-        match self.transactions.locks.try_acquire(claims) {
+        match self.transactions.locks.try_acquire(&mut self.gates, claims) {
             Some(ticket) => {
                 job(self, io, Ok(()));
                 self.rounds().release_lock(ticket);
@@ -402,7 +401,7 @@ impl Shard {
     /// Cancels another shard's request for a lock on this shard, if the request is still waiting.
     pub(in crate::shard) fn cancel_check_out(&mut self, io: &mut ShardIo, from: usize, number: usize) {
         let Some(ticket) = self.transactions.locks.forget_check_out(from, number) else { return };
-        match self.transactions.locks.cancel(ticket) {
+        match self.transactions.locks.cancel(&mut self.gates, ticket) {
             Some(Waiter::CheckOut { from, checkout }) => {
                 let whole_node = self.transactor().answer_check_out(io, from, checkout);
                 self.pass_on_whole_node(io, whole_node);
@@ -411,7 +410,6 @@ impl Shard {
             // The lock was already granted, and the waiter is about to resume.
             None => {}
         }
-        self.transactions.locks.update_gate(&mut self.gates);
         // Resume the waiters that were blocked only by this request.
         io.tick_again();
     }

@@ -2,7 +2,7 @@
 //! `transaction/locks/mod.rs` decides which request is granted.
 //!
 //! Invariants
-//! - `Gates::locks` is set whenever a command can run while the table is not idle.
+//! - `Gates::locks` is on exactly while the table is not idle.
 //! - No lock is granted on a key that a bundle of sequenced commands has yet to use (`shard/sequenced/`).
 
 use super::busy::BusyScript;
@@ -121,14 +121,15 @@ impl Locks {
         waits
     }
 
-    /// Acquires locks only if they are free now. The caller must call `update_gate` before another command can run.
+    /// Acquires locks only if they are free now.
     #[inline]
-    pub(crate) fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
+    pub(crate) fn try_acquire(&mut self, gates: &mut Gates, claims: &Claims) -> Option<Ticket> {
         let ticket = self.table.try_acquire(claims)?;
         if self.incoming.last_conflict(self.table.summary()).is_some() {
             self.table.release(ticket, &mut self.granted);
             return None;
         }
+        self.update_gate(gates);
         Some(ticket)
     }
 
@@ -147,12 +148,14 @@ impl Locks {
     }
 
     /// Withdraws a waiting request. Returns `None` if its lock was already granted, and the waiter is about to resume.
-    pub(super) fn cancel(&mut self, ticket: Ticket) -> Option<Waiter> {
-        self.table.cancel(ticket, &mut self.granted)
+    pub(super) fn cancel(&mut self, gates: &mut Gates, ticket: Ticket) -> Option<Waiter> {
+        let waiter = self.table.cancel(ticket, &mut self.granted);
+        self.update_gate(gates);
+        waiter
     }
 
     #[inline]
-    pub(crate) fn update_gate(&self, gates: &mut Gates) {
+    fn update_gate(&self, gates: &mut Gates) {
         gates.locks = !self.table.is_idle();
     }
 
@@ -301,7 +304,7 @@ mod tests {
     fn a_release_grants_the_next_waiter_and_the_last_one_clears_the_gate() {
         let (mut locks, mut gates, mut counters) = (Locks::default(), Gates::default(), Counters::default());
         let all = Claims::all(Mode::Exclusive);
-        let first = locks.try_acquire(&all).unwrap();
+        let first = locks.try_acquire(&mut gates, &all).unwrap();
         let second = locks.acquire(&mut gates, &mut counters, &all, Waiter::SlotRemoval).unwrap();
         assert!(gates.locks && !locks.has_granted());
         assert_eq!(counters.lock_waits, 1);
@@ -317,7 +320,7 @@ mod tests {
     fn a_busy_lock_refuses_jobs_until_it_is_released() {
         let (mut locks, mut gates, mut counters) = (Locks::default(), Gates::default(), Counters::default());
         let all = Claims::all(Mode::Exclusive);
-        let script = locks.try_acquire(&all).unwrap();
+        let script = locks.try_acquire(&mut gates, &all).unwrap();
         let job = locks.acquire(&mut gates, &mut counters, &all, Waiter::Job(Box::new(|_, _, _| ()))).unwrap();
         locks.acquire(&mut gates, &mut counters, &all, Waiter::SlotRemoval);
         let token = Arc::default();
@@ -333,7 +336,7 @@ mod tests {
     fn a_lock_is_busy_until_its_last_script_ends() {
         for first_to_end in 0..2 {
             let (mut locks, mut tokens) = (Locks::default(), vec![Arc::new(()), Arc::new(())]);
-            let ticket = locks.try_acquire(&Claims::all(Mode::Exclusive)).unwrap();
+            let ticket = locks.try_acquire(&mut Gates::default(), &Claims::all(Mode::Exclusive)).unwrap();
             tokens.iter().for_each(|token| locks.mark_busy(ticket, &BusyScript::new(ScriptKind::Eval, token)));
             tokens.remove(first_to_end);
             locks.prune_busy();

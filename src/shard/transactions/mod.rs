@@ -195,6 +195,6 @@ impl Shard {
     #[inline]
     pub(super) fn rounds(&mut self) -> Rounds<'_> {
         let counters = &mut self.metrics.stats.counters;
-        Rounds::new(&mut self.transactions, &self.env, self.data.keyspace(), &self.pauses, &mut self.gates, counters)
+        Rounds::new(&mut self.transactions, &self.env, self.data.keyspace(), &mut self.gates, counters)
     }
 }

@@ -135,12 +135,11 @@ impl Shard {
         serving: Serving,
         mut checkout: Box<CheckOut>,
     ) {
-        checkout.ticket = self.transactions.locks.try_acquire(&checkout.claims);
+        checkout.ticket = self.transactions.locks.try_acquire(&mut self.gates, &checkout.claims);
         checkout.granted = checkout.ticket.is_some();
         if checkout.granted && to != self.env.id {
             self.observed_keys().lend(io, &mut checkout);
         }
-        self.transactions.locks.update_gate(&mut self.gates);
         self.notify(io, to, Notice::SecondKey(serving, checkout));
     }
 

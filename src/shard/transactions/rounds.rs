@@ -13,7 +13,6 @@ use crate::base::shrinking::{Map, Set};
 use crate::keyspace::{KeyHash, Keyspace, Kind};
 use crate::observe::stats::Counters;
 use crate::shard::Env;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::pipeline::admission::Gates;
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode, Ticket};
@@ -103,7 +102,6 @@ fn claims(name: KeyId) -> Claims {
 pub(crate) struct Rounds<'a> {
     env: &'a Env,
     keyspace: &'a Keyspace,
-    pauses: &'a Pauses,
     gates: &'a mut Gates,
     counters: &'a mut Counters,
     locks: &'a mut Locks,
@@ -118,12 +116,11 @@ impl<'a> Rounds<'a> {
         transactions: &'a mut Transactions,
         env: &'a Env,
         keyspace: &'a Keyspace,
-        pauses: &'a Pauses,
         gates: &'a mut Gates,
         counters: &'a mut Counters,
     ) -> Rounds<'a> {
         let Transactions { locks, waiters, ready_keys, due_moves, .. } = transactions;
-        Rounds { env, keyspace, pauses, gates, counters, locks, waiters, ready_keys, due_moves }
+        Rounds { env, keyspace, gates, counters, locks, waiters, ready_keys, due_moves }
     }
 
     /// Locks a changed key for the clients blocked on it, if the change lets any of them be served.
@@ -132,11 +129,11 @@ impl<'a> Rounds<'a> {
         if !self.is_ready(name) {
             return;
         }
-        if self.pauses.is_paused() {
+        if self.gates.paused {
             return self.ready_keys.parked.add(name);
         }
         self.due_moves.on_ready(self.env, name);
-        match self.locks.try_acquire(&claims(name)) {
+        match self.locks.try_acquire(self.gates, &claims(name)) {
             Some(ticket) => self.begin_round(name, ticket),
             // A bundle holds no lock that could pass to the blocked clients.
             None if self.locks.incoming.is_running_unlocked() => self.queue_round(name),
@@ -145,7 +142,6 @@ impl<'a> Rounds<'a> {
             // The key expired under shared locks. Those cannot pass to the blocked clients, so request a new lock.
             None => self.queue_round(name),
         }
-        self.locks.update_gate(self.gates);
     }
 
     /// Requests a key's lock. Whether the key is ready for its blocked clients is checked once the lock is granted.
@@ -208,7 +204,7 @@ impl<'a> Rounds<'a> {
         if !self.is_ready(name) {
             return;
         }
-        if self.pauses.is_paused() {
+        if self.gates.paused {
             self.ready_keys.parked.add(name);
         } else {
             self.begin_round(name, ticket);

@@ -92,13 +92,13 @@ impl Shard {
         for watched in keys {
             watched.version = self.transactions.watches.watch(watched.db, watched.hash);
         }
-        self.set_gates();
+        self.update_recording();
     }
 
     pub(in crate::shard) fn unwatch_here(&mut self, watched: &Watched) {
         self.transactions.watches.unwatch(watched.db, watched.hash);
         if self.transactions.watches.is_empty() {
-            self.set_gates();
+            self.update_recording();
         }
     }
 

@@ -153,6 +153,13 @@ impl Data {
         (self.eviction.budget, self.eviction.turn) = Default::default();
     }
 
+    /// Sets `Gates::memory_limit`, and the `maxmemory` that commands see. That is 0 on a node that does not enforce the
+    /// directive, such as a replica.
+    pub(in crate::shard) fn set_memory_gate(&mut self, env: &Env, gates: &mut Gates) {
+        gates.memory_limit = enforces_maxmemory(env);
+        self.encodings.memory.maxmemory = if gates.memory_limit { env.config.maxmemory as usize } else { 0 };
+    }
+
     #[inline]
     pub(in crate::shard) fn begin_eviction_tick(&mut self, env: &Env, gates: &mut Gates) {
         self.encodings.memory.base_bytes = if gates.memory_limit { level(env).bytes() } else { 0 };

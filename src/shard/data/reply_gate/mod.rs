@@ -29,13 +29,14 @@ use crate::session::hold::{Hold, Release, UnloggedWrite, Withheld};
 use crate::session::table::ClientTable;
 use crate::shard::limits::SPARE_WITHHELD;
 use crate::shard::orders::Order;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo};
 
 #[derive(Default)]
 pub(crate) struct ReplyGate {
-    /// A copy of [`Gates::holds_replies`](crate::shard::pipeline::admission::Gates::holds_replies).
-    pub is_on: bool,
+    /// A copy of [`Gates::holds_replies`].
+    pub(super) is_on: bool,
     recent: recent_writes::RecentWrites,
     /// This shard's writes that are not in a numbered batch yet, with their serial numbers, oldest first.
     unlogged: Vec<(u64, UnloggedWrite)>,
@@ -50,6 +51,12 @@ pub(crate) struct ReplyGate {
 }
 
 impl ReplyGate {
+    /// Turns the gate on or off. A gate that is no longer configured stays on until its last client is released.
+    pub(crate) fn set_gate(&mut self, env: &Env, gates: &mut Gates) {
+        self.is_on = env.config.syncs_always() || env.leads_group() || !self.waiting.is_empty();
+        gates.holds_replies = self.is_on;
+    }
+
     /// Announces a write that will be logged in a later tick. Call this before any effect of the write leaves the
     /// shard. Returns `None` if the gate is off.
     pub(crate) fn begin_unlogged_write(&mut self, env: &Env) -> Option<UnloggedWrite> {
@@ -135,10 +142,6 @@ impl ReplyGate {
         withheld.push(release, &mut client.output.ready);
     }
 
-    pub(crate) fn has_waiting_clients(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
     /// Forgets the waiting clients, which have been closed.
     pub(crate) fn forget_waiting_clients(&mut self) {
         self.waiting.clear();
@@ -203,10 +206,7 @@ impl Shard {
     /// Schedules the clients whose output may leave, after progress.
     pub(in crate::shard) fn on_gate_progress(&mut self) {
         self.data.reply_gate.flush_released_clients(&self.env, &mut self.clients);
-        // A gate that is no longer configured stays on until its last client is released.
-        if !self.env.leads_group() && !self.env.config.syncs_always() {
-            self.set_gates();
-        }
+        self.data.reply_gate.set_gate(&self.env, &mut self.gates);
     }
 
     /// Notifies the shards whose output may be waiting for an [`UnloggedWrite`] that has been logged.

@@ -1,10 +1,24 @@
 //! The gates: flags that summarise the shard's rare states, so that a command can skip all their checks with one
 //! branch.
+//!
+//! The part that owns a state takes `&mut Gates` in the methods that change it, and sets its own gate.
+//!
+//! | gates | set by |
+//! |---|---|
+//! | `monitors`, `tracking`, `paused`, `locks`, `moving` | `Monitors`, `Tracking`, `Pauses`, `Locks`, `SlotMoves` |
+//! | `memory_limit`, `full`, `lacks_room` | `data/eviction/` |
+//! | `holds_replies` | `ReplyGate` |
+//! | `writers_wait` | `data/write_log.rs`, `data/snapshot.rs` |
+//! | `guarded` | [`Shard::update_guard`] |
+//! | `import_mode`, `tier`, `cluster` | [`Shard::follow_config_and_role`] |
+//!
+//! Invariant: a gate is on before a command can meet its state. Debug builds check this after every tick.
 
 use crate::base::write_waits::WaitReason;
 use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
 use crate::shard::data::key_changes::has_key_change_hooks;
+use crate::shard::role::Loading;
 use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
@@ -67,31 +81,48 @@ impl Gates {
 }
 
 impl Shard {
-    /// Recomputes the gates (the flags that enable rarely needed checks) from the shard's state.
-    pub(crate) fn set_gates(&mut self) {
-        self.gates = Gates {
+    /// Sets the gates that depend on the configuration or the role, after either has changed.
+    pub(in crate::shard) fn follow_config_and_role(&mut self) {
+        self.gates.import_mode = self.env.config.import_mode;
+        self.gates.tier = tier::get().is_some();
+        self.gates.cluster = self.env.config.cluster_enabled;
+        self.data.set_memory_gate(&self.env, &mut self.gates);
+        self.data.reply_gate_mut().set_gate(&self.env, &mut self.gates);
+        self.data.keyspace_mut().changes.details = self.env.config.notify_keyspace_events.details();
+        self.update_recording();
+        self.update_guard();
+    }
+
+    /// Sets [`Gates::guarded`]. Other executors own some of its states, and notify every shard when they change one.
+    pub(in crate::shard) fn update_guard(&mut self) {
+        self.gates.guarded = self.env.may_refuse_commands() || self.failover.resignation.is_draining();
+    }
+
+    /// Checks the gates against this shard's states. A notice about another executor's state may still be in flight.
+    pub(in crate::shard) fn debug_assert_gates(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Shard { env, gates, tracking, transactions, .. } = self;
+        let expected = Gates {
             monitors: self.monitors.any(),
-            tracking: self.tracking.client_count() > 0,
+            tracking: tracking.client_count() > 0,
             paused: self.pauses.is_paused(),
-            import_mode: self.env.config.import_mode,
-            memory_limit: enforces_maxmemory(&self.env),
-            full: self.gates.full,
-            tier: tier::get().is_some(),
-            locks: !self.transactions.lock_table().is_idle(),
-            guarded: self.env.may_refuse_commands() || self.failover.resignation.is_draining(),
-            lacks_room: self.gates.lacks_room,
-            writers_wait: self.gates.writers_wait,
+            import_mode: env.config.import_mode,
+            memory_limit: enforces_maxmemory(env),
+            locks: !transactions.lock_table().is_idle(),
+            guarded: gates.guarded
+                || env.role.is_replica()
+                || env.loading != Loading::No
+                || self.failover.resignation.is_draining(),
             moving: self.slot_moves.is_on(),
-            cluster: self.env.config.cluster_enabled,
-            holds_replies: self.env.config.syncs_always()
-                || self.env.leads_group()
-                || self.data.reply_gate().has_waiting_clients(),
+            cluster: env.config.cluster_enabled,
+            holds_replies: gates.holds_replies || env.config.syncs_always() || env.leads_group(),
+            ..*gates
         };
-        self.data.reply_gate_mut().is_on = self.gates.holds_replies;
-        self.data.limit_growth(if self.gates.memory_limit { self.env.config.maxmemory } else { 0 });
-        let watches = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
-        let changes = &mut self.data.keyspace_mut().changes;
-        changes.set_recording(watches);
-        changes.details = self.env.config.notify_keyspace_events.details();
+        assert_eq!(*gates, expected, "a gate is stale");
+        // The tracking table may hold reads that need no invalidation, such as those of a rejected command.
+        let needs_records = tracking.table().is_empty() && has_key_change_hooks(env, transactions, tracking);
+        assert!(self.data.keyspace().changes.is_recording() || !needs_records, "a key-change hook gets no records");
     }
 }

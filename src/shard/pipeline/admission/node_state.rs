@@ -62,7 +62,7 @@ impl Shared {
         Access::ALL[usize::from(self.replication.group_access.load(Ordering::Relaxed))]
     }
 
-    /// Publishes which data commands the group allows. The shards must then recompute their gates.
+    /// Publishes which data commands the group allows. Each shard must then update `Gates::guarded`.
     pub(crate) fn set_group_access(&self, access: Access) {
         self.replication.group_access.store(access as u8, Ordering::Relaxed);
     }

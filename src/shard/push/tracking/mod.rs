@@ -40,6 +40,7 @@ use crate::session::table::ClientTable;
 use crate::shard::data::Data;
 use crate::shard::data::eviction::TrackingRoom;
 use crate::shard::data::key_changes::Author;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Notice, ShardIo, post_notice, post_notice_to_others};
 use crate::tracking::{
@@ -204,10 +205,18 @@ impl Tracking {
     }
 
     /// Turns a client's tracking on, or changes its settings. Every live shard learns its `BCAST` prefixes.
-    pub(crate) fn enable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, settings: Settings) {
+    pub(crate) fn enable(
+        &mut self,
+        env: &Env,
+        gates: &mut Gates,
+        io: &mut ShardIo,
+        client: &mut Client,
+        settings: Settings,
+    ) {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
             self.clients += 1;
+            gates.tracking = true;
             env.shared.tracking.cached.add_client();
         }
         if settings.mode == Mode::Broadcast {
@@ -223,12 +232,13 @@ impl Tracking {
 
     /// Turns a client's tracking off, and returns whether it was on. Its recorded reads stay for a few seconds, in
     /// which it is notified only if it tracks again.
-    pub(crate) fn disable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+    pub(crate) fn disable(&mut self, env: &Env, gates: &mut Gates, io: &mut ShardIo, client: &mut Client) -> bool {
         let Some(settings) = client.tracking.take() else { return false };
         let tracker = Tracker { shard: env.id, socket: client.socket };
         client.tracks = false;
         env.shared.tracking.routes.set(tracker, None);
         self.clients -= 1;
+        gates.tracking = self.clients > 0;
         env.shared.tracking.cached.remove_client();
         if settings.mode == Mode::Broadcast {
             self.remove_prefixes(tracker, &settings);

@@ -199,7 +199,7 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Res
 /// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
 /// caller must end.
 async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Result<usize, Error> {
-    on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
+    on_all(core, |shard, _| shard.slot_moves.enter_phase(&mut shard.gates, Phase::Draining)).await;
     let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
     loop {
         checks += 1;
@@ -208,7 +208,7 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Resu
         let mut obstacle = find_obstacle(core, step, None).await;
         if obstacle.is_none() {
             let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
-            on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
+            on_all(core, |shard, _| shard.slot_moves.enter_phase(&mut shard.gates, Phase::Moving)).await;
             let own = core.with(|shard, _| shard.env.id);
             obstacle = find_obstacle(core, step, Some(own)).await;
             if obstacle.is_none() {

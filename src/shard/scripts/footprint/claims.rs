@@ -85,8 +85,8 @@ impl KeyClaims<'_> {
             if !self.can_claim_node_immediately() {
                 return Err(Need::WholeNode);
             }
-            footprint.tickets.push(self.locks.try_acquire(&Claims::all(Mode::Exclusive)).ok_or(Need::WholeNode)?);
-            self.locks.update_gate(self.gates);
+            let ticket = self.locks.try_acquire(self.gates, &Claims::all(Mode::Exclusive));
+            footprint.tickets.push(ticket.ok_or(Need::WholeNode)?);
             footprint.holds_whole_node = true;
             footprint.keys.clear();
             footprint.unlocked.clear();

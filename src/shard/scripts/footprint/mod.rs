@@ -301,8 +301,9 @@ impl Shard {
     ) -> bool {
         footprint.was_suspended = true;
         if !footprint.unlocked.is_empty() {
-            let Some(ticket) = self.transactions.locks.try_acquire(&footprint.unlocked) else { return false };
-            self.transactions.locks.update_gate(&mut self.gates);
+            let Some(ticket) = self.transactions.locks.try_acquire(&mut self.gates, &footprint.unlocked) else {
+                return false;
+            };
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
