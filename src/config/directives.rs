@@ -463,7 +463,7 @@ directives! {
     /// Name of the snapshot file in `dir`.
     dbfilename: OsString = ("dbfilename", [], Kind::FileName, "dump.rdb", Protected, Persistence),
     /// Whether strings are compressed in snapshots and DUMP payloads.
-    rdbcompression: bool = ("rdbcompression", [], Kind::YesNo, "yes", Runtime, Persistence),
+    rdbcompression: bool = ("rdbcompression", [], Kind::Compression { takes_level: false }, "yes", Runtime, Persistence),
     /// The server whose format is used in snapshot files, the base of the append-only file and DUMP payloads. Set
     /// valkey before you return to Valkey 9 with Basalt's files. Streams then lose their idempotent producers, XCFGSET
     /// settings and XNACK releases, also when Basalt restarts from these files. A member of a group always writes its
@@ -569,7 +569,7 @@ directives! {
     repl_count_unverified: bool = ("repl-count-unverified", [], Kind::YesNo, "no", Runtime, Replication),
     /// Whether to compress the writes that this node sends to Basalt replicas, members and targets of slot migrations.
     /// Set yes where the link is slow or its traffic is billed. A full sync is compressed in either case.
-    repl_compression: bool = ("repl-compression", [], Kind::YesNo, "no", Runtime, Replication),
+    repl_compression: bool = ("repl-compression", [], Kind::Compression { takes_level: true }, "no", Runtime, Replication),
     /// The most compressed bytes that a replica keeps, in memory and on disk, of the writes that a Basalt primary sends
     /// during a full sync. The primary keeps the rest. With 0, only the headroom and the disk limit them.
     replica_full_sync_buffer_limit: u64 =

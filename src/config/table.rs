@@ -227,16 +227,7 @@ impl Directive {
 
     /// Parses `words` and stores the value in `config`.
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
-        // Valkey 9.2 also takes the name of an algorithm. Basalt compresses with the one that its readers know.
-        let is_algorithm = |word: &str| ["lzf", "lz4", "zstd"].iter().any(|name| word.eq_ignore_ascii_case(name));
-        let setting = match words {
-            // Redis 8.10 takes a level.
-            [word] if self.name == "repl-compression" && word.parse::<u8>().is_ok() => Setting::Flag(word != "0"),
-            [word] if matches!(self.name, "rdbcompression" | "repl-compression") && is_algorithm(word) => {
-                Setting::Flag(true)
-            }
-            _ => self.kind.read(words, Some(&self.value(config)))?,
-        };
+        let setting = self.kind.read(words, Some(&self.value(config)))?;
         self.check_feature_stays_disabled(&setting)?;
         // As in Redis, `dbfilename` is the only file name that may be empty. With an empty `dbfilename`, snapshots are
         // neither loaded nor saved.

@@ -396,6 +396,16 @@ fn help_and_version_are_printed() {
 }
 
 #[test]
+fn the_kind_of_a_compression_switch_reads_algorithms_and_levels() {
+    let read = |name, word: &str| table::find(name).unwrap().kind.read(&[word.to_owned()], None).ok();
+    for (word, is_on) in [("yes", true), ("no", false), ("LZ4", true), ("3", true), ("0", false), ("00", false)] {
+        assert_eq!(read("repl-compression", word), Some(Setting::Flag(is_on)), "{word}");
+    }
+    assert_eq!(read("rdbcompression", "zstd"), Some(Setting::Flag(true)));
+    assert_eq!((read("rdbcompression", "3"), read("repl-compression", "gzip")), (None, None));
+}
+
+#[test]
 fn config_get_accepts_glob_patterns() {
     let config = Config::default();
     let names = |patterns: &[&str]| get(&config, patterns).into_iter().map(|(name, _)| name).collect::<Vec<_>>();

@@ -32,6 +32,11 @@ const KEYSPACE_EVENT_CLASSES: &str = "Ag$lshzxeKEtmdnocaSTIV";
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     YesNo,
+    /// `yes` or `no`. As in Valkey 9.2, the name of an algorithm also means `yes`, although Basalt keeps its own.
+    Compression {
+        /// Whether a number is accepted, as in Redis 8.10. Level 0 means `no`.
+        takes_level: bool,
+    },
     Number {
         min: i64,
         max: i64,
@@ -138,6 +143,7 @@ impl Kind {
     fn read_single_word_value(&self, word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
         match *self {
             Kind::YesNo => read_flag(word),
+            Kind::Compression { takes_level } => read_compression(word, takes_level),
             Kind::ByteCount { min, max }
                 if word.starts_with(|it: char| it.is_ascii_digit()) && word.ends_with(char::is_alphabetic) =>
             {
@@ -243,7 +249,7 @@ impl Kind {
     /// Describes the allowed values for an operator.
     pub fn allowed(&self) -> String {
         match self {
-            Kind::YesNo => "yes or no".to_owned(),
+            Kind::YesNo | Kind::Compression { .. } => "yes or no".to_owned(),
             Kind::Number { min, max } => format!("an integer from {min} to {max}"),
             Kind::ByteCount { min, max } => {
                 format!("an integer from {min} to {max}, or a size with a unit such as 64kb")
@@ -308,6 +314,14 @@ fn read_flag(word: &str) -> Result<Setting, Reason> {
         () if word.eq_ignore_ascii_case("yes") => Ok(Setting::Flag(true)),
         () if word.eq_ignore_ascii_case("no") => Ok(Setting::Flag(false)),
         () => Err("argument must be 'yes' or 'no'".into()),
+    }
+}
+
+fn read_compression(word: &str, takes_level: bool) -> Result<Setting, Reason> {
+    match word.parse::<u8>() {
+        Ok(level) if takes_level => Ok(Setting::Flag(level > 0)),
+        _ if read_choice(word, &["lzf", "lz4", "zstd"]).is_ok() => Ok(Setting::Flag(true)),
+        _ => read_flag(word),
     }
 }
 
