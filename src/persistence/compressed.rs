@@ -19,8 +19,9 @@ const LZ4: u8 = 1;
 const ZSTD: u8 = 2;
 const RDB_CHECKSUM_BYTES: usize = 8;
 
-/// Returns `file`, or a plain copy if it is compressed.
-pub(crate) fn plain(file: File, path: &Path) -> io::Result<File> {
+/// Opens the file at `path`, or returns a plain copy of it if it is compressed. `options` must allow reading.
+pub(crate) fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
+    let file = options.open(path)?;
     let mut envelope = [0; ENVELOPE_BYTES];
     if file.read_exact_at(&mut envelope, 0).is_err() || !is_compressed(&envelope) {
         return Ok(file);

@@ -1,7 +1,7 @@
 //! `basalt check-aof`: checks a single append-only file or all parts of a manifest, and repairs by truncation.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -178,9 +178,8 @@ impl Session<'_> {
 
     fn check_part(&mut self, part: &Part<'_>) -> io::Result<bool> {
         let may_cut = self.options.fixes || self.options.until_s.is_some();
-        let opened =
-            trial::inspect(part.path).and_then(|_| OpenOptions::new().read(true).write(may_cut).open(part.path));
-        let opened = opened.and_then(|file| compressed::plain(file, part.path));
+        let opened = trial::inspect(part.path)
+            .and_then(|_| compressed::open(part.path, File::options().read(true).write(may_cut)));
         let (mapped, file) = match opened.and_then(|file| Ok((MappedFile::new(&file)?, file))) {
             Ok(opened) => opened,
             Err(error) => {

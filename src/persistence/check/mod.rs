@@ -99,9 +99,8 @@ fn take_value(args: &mut Vec<OsString>, option: &str) -> Option<OsString> {
 }
 
 fn check_rdb(path: &Path, config: &Config, out: &mut dyn Write) -> io::Result<bool> {
-    let opened = File::open(path)
-        .and_then(|file| compressed::plain(file, path))
-        .and_then(|file| Ok((MappedFile::new(&file)?, file)));
+    let opened =
+        compressed::open(path, File::options().read(true)).and_then(|file| Ok((MappedFile::new(&file)?, file)));
     match opened {
         Ok((mapped, file)) => {
             let mut source = Source::of_file(&mapped, &file);

@@ -315,7 +315,7 @@ impl ControlExecutor {
         let Some(restore) = &mut self.files.restore else { return };
         let path = restore.part.path.clone();
         info!("Reading {}: {} bytes", path.display(), restore.part.len);
-        let opened = File::open(&path).and_then(|file| compressed::plain(file, &path));
+        let opened = compressed::open(&path, File::options().read(true));
         let (plain_len, file) = match opened.and_then(|file| Ok((file.metadata()?.len(), file))) {
             Ok(opened) => opened,
             Err(error) => {
