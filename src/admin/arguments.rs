@@ -1,10 +1,36 @@
 //! What the tools have in common on their command lines.
 
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
+use super::client::Options;
+use super::url;
 use crate::base::sys;
+
+/// Parses a tool's own options and those of the connection, and runs the tool unless they are wrong or ask for help.
+pub(super) fn parse_and_run(
+    command: Command,
+    args: Vec<OsString>,
+    run: impl FnOnce(&ArgMatches) -> ExitCode,
+) -> ExitCode {
+    if url::misplaced_at(&args).is_some() {
+        return fail(url::MISPLACED);
+    }
+    // Avoid clap's exit code 2, which container engines reserve.
+    match Options::add_arguments_to(command).try_get_matches_from(args) {
+        Ok(matches) => run(&matches),
+        Err(usage) => ExitCode::from(u8::from(usage.print().is_err() || usage.use_stderr())),
+    }
+}
+
+pub(super) fn fail(error: impl Display) -> ExitCode {
+    eprintln!("{error}");
+    ExitCode::FAILURE
+}
 
 pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)

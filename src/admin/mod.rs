@@ -28,13 +28,13 @@ use std::process::ExitCode;
 
 use crate::config::cli;
 
-type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<ExitCode>);
+type Tool = (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>);
 
 /// Rewrites `basalt help [TOOL]` as `basalt [TOOL] --help`, unless `help` is a configuration file.
 pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
     if args.get(1).is_some_and(|first| first == "help") && !Path::new("help").is_file() {
         let topic = args.get(2).and_then(|topic| topic.to_str()).unwrap_or_default();
-        let is_checker = matches!(topic, "check-config" | "check-rdb" | "check-aof");
+        let is_checker = matches!(topic, "check-config" | "check-rdb" | "check-aof" | migration::NAME);
         let name = [topic.to_owned(), format!("--{topic}")].into_iter().find(|name| is_checker || tool(name).is_some());
         let name = name.or_else(|| cli::is_mistyped_tool(topic).then(|| topic.to_owned()));
         args.truncate(1);
@@ -44,31 +44,19 @@ pub(crate) fn expand_help(mut args: Vec<OsString>) -> Vec<OsString> {
     args
 }
 
+/// Returns a tool whose exit status is 0 or 1.
 fn tool(name: &str) -> Option<Tool> {
     let tool: Tool = match name {
-        "--join" => {
-            (sentinel_tools::join_command(), |matches| sentinel_tools::join(matches).map(|()| ExitCode::SUCCESS))
-        }
-        "--hand-over" => (sentinel_tools::hand_over_command(), |matches| {
-            sentinel_tools::hand_over(matches).map(|()| ExitCode::SUCCESS)
-        }),
-        "--healthcheck" => (healthcheck::command(), |matches| healthcheck::run(matches).map(|()| ExitCode::SUCCESS)),
-        "create-cluster" => {
-            (create_cluster::command(), |matches| create_cluster::run(matches).map(|()| ExitCode::SUCCESS))
-        }
-        "add-group" => {
-            (group_cluster::add_command(), |matches| group_cluster::add(matches).map(|()| ExitCode::SUCCESS))
-        }
-        "remove-group" => {
-            (group_cluster::remove_command(), |matches| group_cluster::remove(matches).map(|()| ExitCode::SUCCESS))
-        }
-        "rebalance" => (group_cluster::rebalance_command(), |matches| {
-            group_cluster::rebalance(matches).map(|()| ExitCode::SUCCESS)
-        }),
-        "backup" => (backup::backup_command(), |matches| backup::create(matches).map(|()| ExitCode::SUCCESS)),
-        "restore" => (backup::restore_command(), |matches| backup::restore(matches).map(|()| ExitCode::SUCCESS)),
-        "top" => (top::command(), |matches| top::run(matches).map(|()| ExitCode::SUCCESS)),
-        migration::NAME => (migration::command(), migration::run),
+        "--join" => (sentinel_tools::join_command(), sentinel_tools::join),
+        "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
+        "--healthcheck" => (healthcheck::command(), healthcheck::run),
+        "create-cluster" => (create_cluster::command(), create_cluster::run),
+        "add-group" => (group_cluster::add_command(), group_cluster::add),
+        "remove-group" => (group_cluster::remove_command(), group_cluster::remove),
+        "rebalance" => (group_cluster::rebalance_command(), group_cluster::rebalance),
+        "backup" => (backup::backup_command(), backup::create),
+        "restore" => (backup::restore_command(), backup::restore),
+        "top" => (top::command(), top::run),
         _ => return None,
     };
     Some(tool)
@@ -76,18 +64,14 @@ fn tool(name: &str) -> Option<Tool> {
 
 /// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
 pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
-    let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
-    let (command, run) = tool(args.first()?.to_str()?)?;
-    if args[0] == migration::NAME {
-        migration::mark_url(&mut args);
+    let args: Vec<OsString> = args.into_iter().skip(1).collect();
+    let name = args.first()?.to_str()?;
+    if name == migration::NAME {
+        return Some(migration::main(args));
     }
-    if url::misplaced_at(&args).is_some() {
-        eprintln!("{}", url::MISPLACED);
-        return Some(ExitCode::FAILURE);
-    }
-    // Avoid clap's exit code 2, which container engines reserve.
-    Some(match client::Options::add_arguments_to(command).try_get_matches_from(args) {
-        Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).unwrap_or(ExitCode::FAILURE),
-        Err(usage) => ExitCode::from(u8::from(usage.print().is_err() || usage.use_stderr())),
-    })
+    let (command, run) = tool(name)?;
+    Some(arguments::parse_and_run(command, args, |matches| match run(matches) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => arguments::fail(error),
+    }))
 }

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::arguments::{flag, node};
+use super::arguments::{flag, node, parse_and_run};
 use super::client::{Client, Info, Options, refusal};
 use super::cluster_nodes;
 use crate::commands::lookup::Commands;
@@ -25,7 +25,7 @@ use report::{Findings, Report};
 
 pub(super) const NAME: &str = "check-migration";
 
-pub(super) fn command() -> Command {
+fn command() -> Command {
     Command::new(NAME)
         .bin_name("basalt check-migration")
         .about("Checks whether Basalt can replace a Redis or Valkey node, or its whole cluster. It only reads.")
@@ -43,14 +43,16 @@ pub(super) fn command() -> Command {
         )
 }
 
-/// Marks a URL that stands in the place of the node with `-u`.
-pub(super) fn mark_url(args: &mut Vec<OsString>) {
-    if let Some(at) = super::url::misplaced_at(args) {
+/// Runs the tool. The exit status is its verdict.
+pub(super) fn main(mut args: Vec<OsString>) -> ExitCode {
+    // This tool also takes a URL in the place of the node.
+    if let Some(at) = super::url::misplaced_at(&args) {
         args.insert(at, "-u".into());
     }
+    parse_and_run(command(), args, run)
 }
 
-pub(super) fn run(matches: &ArgMatches) -> io::Result<ExitCode> {
+fn run(matches: &ArgMatches) -> ExitCode {
     let mut report = Report::default();
     let sample = matches.get_one::<u64>("sample").copied().unwrap_or_default();
     if let Err(error) = Options::of_node(matches).and_then(|options| examine_all(&options, sample, &mut report)) {
@@ -59,7 +61,7 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<ExitCode> {
     let text = if matches.get_flag("json") { report.json() } else { report.text() };
     // The exit status also holds if the reader of the report has gone.
     _ = io::stdout().write_all(text.as_bytes());
-    Ok(ExitCode::from(report.verdict() as u8))
+    ExitCode::from(report.verdict() as u8)
 }
 
 /// A node under examination.
