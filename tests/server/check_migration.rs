@@ -1,5 +1,7 @@
 //! `basalt check-migration`: its verdicts, and that it only reads.
 
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::process::Command;
 
 use serde_json::Value;
@@ -87,7 +89,34 @@ fn every_node_of_a_cluster_is_examined() {
     expect(&cluster.nodes[0], "", READY, &["2 nodes", "2 of 2 keys", "A cluster"]);
     cluster.nodes[1].kill();
     let dead = format!("127.0.0.1:{}: Connection refused", cluster.nodes[1].port);
-    expect(&cluster.nodes[0], "", INCOMPLETE, &[&dead]);
+    expect(&cluster.nodes[0], "", INCOMPLETE, &[&dead, "Check that the node is up"]);
+}
+
+/// Checks a server that answers the first command on each of two connections, and then closes both.
+fn run_against_dying_node(info: &str) -> (i32, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let replies = [format!("${}\r\n{info}\r\n", info.len()), "+PONG\r\n".to_owned()];
+    std::thread::spawn(move || {
+        replies.map(|reply| {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+            stream.write_all(reply.as_bytes()).unwrap();
+        })
+    });
+    run(&[&address])
+}
+
+#[test]
+fn after_a_lost_connection_the_next_step_is_to_check_the_node() {
+    let (code, report) = run_against_dying_node("redis_version:7.2.0");
+    assert!(code == INCOMPLETE && report.contains("Next step: Check that the node is up"), "{report}");
+}
+
+#[test]
+fn invisible_characters_from_a_node_are_escaped() {
+    let (_, report) = run_against_dying_node("redis_version:7.2.0\x1b\u{202e}");
+    assert!(report.contains(r"(Redis 7.2.0\x1b\xe2\x80\xae)"), "{report}");
 }
 
 mod peers {

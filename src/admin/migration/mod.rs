@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::arguments::{flag, node, parse_and_run};
-use super::client::{Client, Info, Options, refusal};
+use super::client::{Client, Info, Options, is_closed, is_final, refusal};
 use super::cluster_nodes;
 use crate::commands::lookup::Commands;
 use crate::resp::reply::Reply;
@@ -124,7 +124,8 @@ fn examine_all(options: &Options, sample: u64, report: &mut Report) -> io::Resul
         let address = entry.address.to_string();
         match Source::open(&options.at(&entry.address)) {
             Ok(mut source) => examine(&mut source, &address, &commands, sample, report),
-            Err(error) => report.on(&address, "node").not_checked(with_address(&address, error)),
+            Err(error) if is_final(&error) => report.on(&address, "node").not_checked(with_address(&address, error)),
+            Err(error) => report.lose(&address, with_address(&address, error)),
         }
     }
     Ok(())
@@ -151,10 +152,10 @@ fn examine(source: &mut Source, address: &str, commands: &Commands, sample: u64,
         let mut findings = report.on(address, topic);
         let Err(error) = check(source, &mut findings) else { continue };
         // After an error of the connection, a late reply could pass for that of the next command.
-        let is_lost = error.kind() == io::ErrorKind::TimedOut || super::client::is_closed(&error);
+        let is_lost = error.kind() == io::ErrorKind::TimedOut || is_closed(&error);
         findings.not_checked(error);
         if is_lost {
-            return report.on(address, "node").not_checked("the connection is lost, so the later checks have not run");
+            return report.lose(address, "the connection is lost, so the later checks have not run");
         }
     }
 }

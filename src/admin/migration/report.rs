@@ -5,8 +5,10 @@ use std::fmt::Display;
 
 use serde_json::json;
 
+use crate::admin::sample::frame::printable_up_to;
+
 /// The longest text of a finding. A node chooses parts of it.
-const MAX_TEXT_CHARS: usize = 1000;
+const MAX_TEXT_BYTES: usize = 1000;
 
 /// The value is the exit status. Container engines reserve 2.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub(super) struct Report {
     /// The address and the product of each examined node.
     pub nodes: Vec<(String, String)>,
     pub is_cluster: bool,
+    /// Whether a node could not be reached, or its connection was lost.
+    has_lost_node: bool,
     keys: u64,
     sampled_keys: u64,
     /// The nodes of each kind, topic and text.
@@ -81,12 +85,17 @@ impl Findings<'_> {
 }
 
 fn printable(text: impl Display) -> String {
-    text.to_string().trim_end().chars().take(MAX_TEXT_CHARS).map(|it| if it.is_control() { '?' } else { it }).collect()
+    printable_up_to(text.to_string().trim_end(), MAX_TEXT_BYTES)
 }
 
 impl Report {
     pub(super) fn on<'a>(&'a mut self, node: &'a str, topic: &'static str) -> Findings<'a> {
         Findings { report: self, node, topic }
+    }
+
+    pub(super) fn lose(&mut self, node: &str, reason: impl Display) {
+        self.has_lost_node = true;
+        self.on(node, "node").not_checked(reason);
     }
 
     pub(super) fn fail(&mut self, reason: &dyn Display) {
@@ -116,6 +125,9 @@ impl Report {
         match self.verdict() {
             Verdict::Failed => ("failed", "Remove that cause, and check again."),
             Verdict::Blocked => ("blocked", "Remove what blocks the move, and check again."),
+            Verdict::Incomplete if self.has_lost_node => {
+                ("incomplete", "Check that the node is up and reachable, and run this tool again.")
+            }
             Verdict::Incomplete => (
                 "incomplete",
                 "Give the tool access to those parts, or compare them with compatibility.md in the manual.",

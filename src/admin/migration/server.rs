@@ -1,7 +1,8 @@
 //! Checks a source's version, the commands that it has run, its modules and its functions.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::sync::Arc;
+use std::{io, iter};
 
 use super::report::Findings;
 use super::{Source, parse_version};
@@ -119,21 +120,21 @@ pub(super) fn check_modules(source: &mut Source, findings: &mut Findings<'_>) ->
     Ok(())
 }
 
-/// Loads the libraries as a replica would.
+/// Loads the libraries as a replica would, but continues after a failure in order to report them all.
 pub(super) fn check_functions(source: &mut Source, findings: &mut Findings<'_>) -> io::Result<()> {
     if source.version() < (7, 0) {
         return Ok(());
     }
     let payload = source.client.fetch("FUNCTION DUMP")?;
     let mut content = rdb::checked_content(&payload).ok_or(refusal("FUNCTION DUMP is malformed"))?;
+    let mut engine = Engine::new(Arc::default());
+    engine.set_memory_limit(Config::default().script_max_memory as usize);
     while let Some((&FUNCTION, rest)) = content.split_first() {
         content = rest;
         let code = rdb::string::read_text(&mut content, u32::MAX.into()).map_err(io::Error::other)?;
-        if let Err(error) =
-            Engine::check_libraries([&code[..]].into_iter(), Config::default().script_max_memory as usize)
-        {
+        if let Err(error) = engine.compile_libraries(iter::once(&code[..])) {
             let name = String::from_utf8_lossy(rdb::library_name(&code).unwrap_or(b"?"));
-            findings.blocks(format!("'{name}': {error}"));
+            findings.blocks(format!("The library '{name}' does not load: {error}"));
         }
     }
     if content.is_empty() { Ok(()) } else { Err(refusal("FUNCTION DUMP has an unknown format")) }
