@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fmt::Display;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::client::Options;
 use super::url;
-use crate::base::sys;
+use crate::base::{sys, terminal};
 
 /// Parses a tool's own options and those of the connection, and runs the tool unless they are wrong or ask for help.
 pub(super) fn parse_and_run(
@@ -23,12 +24,16 @@ pub(super) fn parse_and_run(
     // Avoid clap's exit code 2, which container engines reserve.
     match Options::add_arguments_to(command).try_get_matches_from(args) {
         Ok(matches) => run(&matches),
-        Err(usage) => ExitCode::from(u8::from(usage.print().is_err() || usage.use_stderr())),
+        Err(usage) if usage.use_stderr() => fail(usage.to_string().trim_end()),
+        Err(help) => {
+            let text = terminal::wrap(&help.to_string(), terminal::STANDARD_COLUMNS);
+            io::stdout().write_all(text.as_bytes()).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+        }
     }
 }
 
 pub(super) fn fail(error: impl Display) -> ExitCode {
-    eprintln!("{error}");
+    terminal::report(error);
     ExitCode::FAILURE
 }
 

@@ -12,6 +12,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use socket2::SockRef;
 
 use super::url::{MISPLACED, Url};
+use crate::base::terminal;
 use crate::net::tls;
 pub(crate) use crate::resp::reply::entry;
 use crate::resp::reply::{self, Reply};
@@ -447,7 +448,7 @@ pub(super) fn retry<T>(wait: Duration, mut attempt: impl FnMut() -> io::Result<T
             result => return result,
         };
         if reasons.insert(error.clone()) {
-            eprintln!("Waiting: {error}");
+            terminal::report(format_args!("Waiting: {error}"));
         }
         let waited = start.elapsed();
         thread::sleep(retry_pause(waited).min(wait.saturating_sub(waited)));

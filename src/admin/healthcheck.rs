@@ -8,15 +8,17 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use super::arguments;
 use super::client::{Address, Client, Info, NODE_PORT, Options};
 use super::sample::headlines;
+use crate::base::terminal;
 use crate::resp::reply::Reply;
 
 const LEVELS: [&str; 4] = ["alive", "ready", "primary", "redundant"];
-const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
-ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
-  A member of a group also needs a quorum, and must have caught up and got its vote.
-  In a cluster of groups only its own group counts, which needs no slots unless it has lost them.
-primary: it is ready and is not a replica.
-redundant: it is ready, and its group would keep serving after the loss of any one member.";
+const LEVELS_HELP: &str = "Levels:
+  alive      The node responds, even if with an error.
+  ready      Its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync. \
+A member of a group also needs a quorum, and must have caught up and got its vote. \
+In a cluster of groups only its own group counts, which needs no slots unless it has lost them.
+  primary    It is ready and is not a replica.
+  redundant  It is ready, and its group would keep serving after the loss of any one member.";
 
 const SERVICE_HELP: &str = "A StatefulSet's headless Service. While it lists this pod but fewer than --pods, a node \
 that responds counts as ready, so that Kubernetes creates the missing pods.";
@@ -27,7 +29,8 @@ pub(super) fn command() -> Command {
         .about(
             "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
         )
-        .arg(Arg::new("level").default_value("ready").help(LEVELS_HELP))
+        .after_help(LEVELS_HELP)
+        .arg(Arg::new("level").default_value("ready").help("One of the levels below"))
         .arg(arguments::node("The node. Without a level, it needs its port"))
         .arg(Arg::new("service").long("service").value_name("NAME").requires("pods").help(SERVICE_HELP))
         .arg(
@@ -44,7 +47,7 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let (level, options) = level_and_node(matches)?;
     if level == "alive" {
         check_alive(options)?;
-        return writeln!(io::stdout(), "{level}");
+        return writeln!(terminal::stdout(), "{level}");
     }
     let mut client = options.connect()?;
     let info = read_info(&mut client)?;
@@ -56,11 +59,11 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
         && let Some((service, pods)) = matches.get_one::<String>("service").zip(matches.get_one("pods"))
         && are_pods_missing(service, *pods)
     {
-        return writeln!(io::stdout(), "waiting for other pods: {reason}");
+        return writeln!(terminal::stdout(), "waiting for other pods: {reason}");
     }
     let group = describe_group(&info);
     outcome.map_err(|reason| io::Error::other(format!("{reason}{group}")))?;
-    writeln!(io::stdout(), "{level}{group}")
+    writeln!(terminal::stdout(), "{level}{group}")
 }
 
 /// Accepts a node in place of the level. It needs a colon there, so that a misspelt level is not taken for a host.

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::admin::client::is_final;
+use crate::base::terminal;
 
 /// Short, because the groups are idle from the end of one transfer until the tool starts the next.
 const POLL_PERIOD: Duration = Duration::from_millis(15);
@@ -14,7 +15,8 @@ const BAR_PERIOD: Duration = Duration::from_millis(100);
 const LINE_PERIOD: Duration = Duration::from_secs(2);
 /// How long nothing must advance before the reason is printed.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
-const BAR_COLUMNS: usize = 40;
+/// Leaves room for counts of billions within 80 columns. A bar that wraps cannot be erased.
+const BAR_COLUMNS: usize = 30;
 
 pub(super) struct Progress {
     is_terminal: bool,
@@ -48,7 +50,7 @@ impl Progress {
                 )));
             } else if idle >= QUIET_WAIT && printed.insert(reason.clone()) {
                 progress.erase()?;
-                writeln!(io::stderr(), "Waiting: {reason}")?;
+                writeln!(terminal::stderr(), "Waiting: {reason}")?;
             } else if idle < QUIET_WAIT {
                 printed.clear();
             }
@@ -82,7 +84,7 @@ impl Progress {
     /// Prints a line above the bar.
     pub(super) fn report(&mut self, line: &str) -> io::Result<()> {
         self.erase()?;
-        writeln!(io::stdout(), "{line}")
+        writeln!(terminal::stdout(), "{line}")
     }
 
     pub(super) fn erase(&mut self) -> io::Result<()> {

@@ -15,7 +15,7 @@ use std::{env, process};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::client::{Address, Client, NODE_PORT, Options, accepted, entry, items, retry};
-use crate::base::sys;
+use crate::base::{sys, terminal};
 use crate::resp::reply::Reply;
 
 const SENTINEL_PORT: u16 = 26379;
@@ -87,7 +87,7 @@ pub(crate) fn hand_over(matches: &ArgMatches) -> io::Result<()> {
     if primary == group.node {
         return Err(io::Error::other("there is no replica to hand over to"));
     }
-    writeln!(io::stdout(), "The primary is {}:{}", primary.host, primary.port)
+    writeln!(terminal::stdout(), "The primary is {}:{}", primary.host, primary.port)
 }
 
 struct Group {

@@ -1,5 +1,6 @@
 //! Low-level utilities for all other modules: the clock, random numbers, secrets, the allocators and their accounting,
-//! prefetching, synchronisation, the host's limits on memory, optional file operations, system calls and test hooks.
+//! prefetching, synchronisation, the host's limits on memory, optional file operations, system calls, the
+//! wrapping of terminal output, and test hooks.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
@@ -32,6 +33,7 @@ pub(crate) mod swarm;
 pub(crate) mod sync;
 #[expect(unsafe_code)]
 pub(crate) mod sys;
+pub(crate) mod terminal;
 pub(crate) mod transit;
 pub(crate) mod version;
 pub(crate) mod write_waits;

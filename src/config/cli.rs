@@ -217,8 +217,19 @@ const CHECK_CONFIG: &[u8] = b"check-config";
 const CHECK_CONFIG_USAGE: &str = "\
 Usage: basalt check-config [FILE] [--DIRECTIVE VALUE...]... [-]
 
-Reads the configuration of a node or a Sentinel as a start would, and prints every error and every directive
-that has no effect. It starts nothing and writes no file. The exit status is 1 if there is an error, otherwise 0.
+Reads the configuration of a node or a Sentinel as a start would, and prints
+every error and every directive that has no effect. It starts nothing and writes
+no file. The exit status is 1 if there is an error, otherwise 0.
+
+Arguments:
+  [FILE]  Configuration file in redis.conf format
+  [-]     Also read directives from standard input
+
+Options:
+      --DIRECTIVE VALUE...  Any directive, for example --port 7777
+      --sentinel            Check it as a Sentinel's configuration, even if it
+                            has no 'sentinel' line
+  -h, --help                Print help
 ";
 
 /// Returns the output of `--version`, in redis-server's format.
@@ -228,33 +239,35 @@ pub fn version_line() -> String {
 }
 
 const EXAMPLES: &str = "\
-Every directive of the configuration file can be given as an option. The file is read first, then standard
-input, then the options. The last value of a directive wins.
+Every directive of the configuration file can be given as an option. The file is
+read first, then standard input, then the options. The last value wins.
 
 Examples:
-  basalt                                        runs with the default configuration
+  basalt                                runs with the default configuration
   basalt /etc/basalt.conf --loglevel verbose
   basalt --port 7777 --maxmemory 2gb --maxmemory-policy allkeys-lfu
   basalt --bind 127.0.0.1 ::1 --shards 4 --core-endpoints yes
-  basalt --requirepass-env PASSWORD             takes the password from that environment variable
-  echo 'maxmemory 128mb' | basalt -             reads the configuration from standard input
-  basalt --sentinel /etc/sentinel.conf          monitors other nodes, as redis-sentinel does
-  basalt --join --help                          how to start a node in the role that Sentinels assign
-  basalt --hand-over --help                     how to fail over a primary before stopping it
-  basalt --healthcheck ready -p 7777            exits with 0 if that node is ready
-  basalt create-cluster --help                  how to join empty nodes or groups into a cluster
-  basalt add-group --help                       how to add a group to a cluster of groups
-  basalt remove-group --help                    how to drain a group and take it out
-  basalt rebalance --help                       how to divide the slots evenly among the groups
-  basalt backup FOLDER HOST:PORT                saves that node, or its whole group or cluster
-  basalt restore --help                         how to load such a backup
-  basalt top -p 7777                            shows what that node is doing
-  basalt check-migration redis://HOST:PORT      says whether Basalt can replace that node or its cluster
-  basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
-  basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
-  basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
-  basalt help TOOL                              lists the options of that tool
-  basalt version                                prints the version
+  basalt --requirepass-env PASSWORD     reads the password from $PASSWORD
+  echo 'maxmemory 128mb' | basalt -     reads directives from standard input
+  basalt --sentinel /etc/sentinel.conf  monitors nodes, as redis-sentinel does
+  basalt help TOOL                      explains the options of that tool
+  basalt version                        prints the version
+
+Tools:
+  basalt top              shows what a node is doing
+  basalt --healthcheck    exits with 0 if a node is ready
+  basalt backup           saves a node, or its whole group or cluster
+  basalt restore          loads such a backup
+  basalt check-migration  says whether Basalt can replace a Redis or Valkey node
+  basalt check-config     lists errors and directives without effect
+  basalt check-rdb        checks a snapshot, as redis-check-rdb does
+  basalt check-aof        checks an append-only file, as redis-check-aof does
+  basalt create-cluster   joins empty nodes or groups into a cluster
+  basalt add-group        adds a group to a cluster of groups
+  basalt remove-group     drains a group and takes it out of its cluster
+  basalt rebalance        divides the slots evenly among the groups
+  basalt --join           starts a node in the role that Sentinels assign
+  basalt --hand-over      asks Sentinels to replace a primary before it stops
 ";
 
 fn help_or_version(args: &[Vec<u8>]) -> Result<Startup, CliError> {

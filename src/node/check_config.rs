@@ -3,11 +3,12 @@
 //!
 //! It opens no port, writes no file and reads no data, so it is safe beside a node that runs with the same files.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::process::ExitCode;
 
 use super::{check_tier, enter_dir, keep_to_listed_cpus, load_tls, password_warnings, renamed_commands, tier_dir};
 use crate::acl::{self, Compiler};
+use crate::base::terminal;
 use crate::config::Review;
 use crate::control::{cluster, group};
 use crate::observe::logging;
@@ -30,7 +31,7 @@ pub(super) fn main(review: &Review) -> ExitCode {
         count(&warnings, "warning"),
     );
     // The exit code also holds if the reader of the report has gone.
-    let _ = io::stdout().write_all(report.as_bytes());
+    let _ = write!(terminal::stdout(), "{report}");
     if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

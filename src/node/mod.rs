@@ -22,7 +22,7 @@ use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
 use crate::base::version::VERSION;
-use crate::base::{cgroup, memory};
+use crate::base::{cgroup, memory, terminal};
 use crate::commands::Flags;
 use crate::commands::identity::REPORTED_VERSION;
 use crate::commands::lookup::Commands;
@@ -74,7 +74,7 @@ pub fn main() -> ExitCode {
         }
         Ok(Startup::CheckConfig(review)) => return check_config::main(&review),
         Err(error) => {
-            eprintln!("{error}");
+            terminal::report(&error);
             return ExitCode::from(error.exit_code());
         }
     };
@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             error!("{message}");
-            eprintln!("{message}");
+            terminal::report(&message);
             if let Some(launcher) = launcher {
                 launcher.report_failure(&message);
             }

@@ -3,10 +3,12 @@
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::common::server::{TempDir, basalt_binary};
 use crate::common::tool;
-use crate::common::{Launch, Server, config, info_field, ok, wait_until};
+use crate::common::{Launch, Server, config, free_port, info_field, ok, wait_until};
+use crate::server::top::shown_at_80_columns;
 
 /// A configuration without anything that the cases below set.
 const FILE: &str = "port {port}\nbind 127.0.0.1\ndir {dir}\n";
@@ -158,6 +160,63 @@ fn help_is_a_subcommand() {
         [("", ""), ("nothing", ""), ("top", "top"), ("join", "--join"), ("check-config", "check-config")]
     {
         assert_eq!(tool::run(&format!("help {topic}")), tool::run(&format!("{name} --help")));
+    }
+}
+
+/// Returns the options that `help` explains. An explanation follows two spaces, or is on the next line.
+fn explained_options(help: &str) -> Vec<&str> {
+    let lines: Vec<&str> = help.lines().map(str::trim_start).chain([""]).collect();
+    let is_entry = |line: &str| line.starts_with('-');
+    let mut options = Vec::new();
+    for pair in lines.windows(2).filter(|pair| is_entry(pair[0])) {
+        if pair[0].trim_end().contains("  ") || !(pair[1].is_empty() || is_entry(pair[1])) {
+            options.extend(pair[0].split(' ').find(|word| word.starts_with("--")));
+        }
+    }
+    options
+}
+
+#[test]
+fn every_help_explains_its_options_within_80_columns() {
+    let overview = tool::run("--help");
+    let (_, list) = overview.split_once("\nTools:\n").unwrap();
+    let tools: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
+    assert!(tools.len() >= 14, "{overview}");
+    for name in tools {
+        let help = tool::run(&format!("{name} --help"));
+        assert_eq!(tool::run(&format!("help {name}")), help);
+        let explained = explained_options(&help);
+        let words = help.split(|it: char| !it.is_ascii_alphabetic() && it != '-');
+        for option in words.filter(|word| word.starts_with("--") && !["--", name, "--port"].contains(word)) {
+            assert!(explained.contains(&option), "{option} in {help}");
+        }
+        assert!(explained.contains(&"--help"), "{help}");
+        for line in help.lines().chain(overview.lines()) {
+            assert!(line.chars().count() <= 80, "{name}: {line}");
+        }
+    }
+}
+
+#[test]
+fn messages_are_wrapped_on_a_terminal_but_not_in_a_pipe() {
+    let missing = format!("/none/{}", "long name ".repeat(15));
+    let closed = format!("127.0.0.1:{}", free_port());
+    for args in [
+        &["check-config", "--rdb-dialect", "valkey"][..],
+        &["check-rdb", &missing],
+        &["check-aof", &missing],
+        &["check-migration", "--pass-file", &missing, &closed],
+        &["create-cluster", "--wait", "1", &closed],
+        &["restore", &missing, &closed],
+        &[&missing],
+    ] {
+        let mut command = Command::new(basalt_binary());
+        let output = command.args(args).output().unwrap();
+        let piped = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let shown = shown_at_80_columns(command);
+        assert!(piped.lines().any(|line| line.len() > 80), "{piped}");
+        assert!(shown.lines().all(|line| line.len() <= 80), "{shown}");
+        assert!(shown.split_whitespace().eq(piped.split_whitespace()), "{shown}");
     }
 }
 

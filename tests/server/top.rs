@@ -103,6 +103,19 @@ fn stty(terminal: &OwnedFd, args: &[&str]) -> String {
     frame(Command::new("stty").args(args).stdin(terminal.try_clone().unwrap()))
 }
 
+/// Runs a command to its end on a terminal, and returns what it has printed.
+pub(super) fn shown_at_80_columns(mut command: Command) -> String {
+    let (mut screen, theirs) = terminal();
+    stty(&theirs, &["cols", "80"]);
+    let mut child = command.stdout(theirs.try_clone().unwrap()).stderr(theirs).spawn().unwrap();
+    drop(command);
+    let mut shown = Vec::new();
+    // Reading fails once the other end is closed.
+    _ = screen.read_to_end(&mut shown);
+    child.wait().unwrap();
+    String::from_utf8(shown).unwrap()
+}
+
 #[test]
 fn a_terminal_is_followed_and_restored_and_a_lost_node_found_again() {
     let server = Server::basalt(&[]);

@@ -8,6 +8,7 @@ use super::upload::PAYLOAD_OVERHEAD_BYTES;
 use crate::admin::client::{Client, Info, entry, refusal};
 use crate::admin::users;
 use crate::base::clock::unix_ms;
+use crate::base::terminal;
 use crate::observe::info::bytes_to_human;
 use crate::rdb::{self, Dialect, lzf};
 use crate::resp::reply::Reply;
@@ -144,6 +145,6 @@ impl Capacity {
         if resident_bytes > free {
             return Err(refusal(format!("{facts}. Raise maxmemory, or add --ignore-memory to try anyway")));
         }
-        writeln!(io::stderr(), "Warning: {facts}, which may not fit (maxmemory-policy {})", self.policy)
+        writeln!(terminal::stderr(), "Warning: {facts}, which may not fit (maxmemory-policy {})", self.policy)
     }
 }

@@ -9,6 +9,7 @@ use super::manifest::Manifest;
 use super::primaries::Deployment;
 use crate::admin::client::{Client, accepted, at, entry, items, refusal};
 use crate::admin::users::{self, name_in};
+use crate::base::terminal;
 use crate::rdb::library_name;
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
@@ -69,7 +70,10 @@ pub(super) fn is_mark(code: &[u8]) -> bool {
 }
 
 pub(super) fn warn_of_mark() -> io::Result<()> {
-    writeln!(io::stderr(), "Warning: a source of this backup had not finished a restore, and may have lacked keys")
+    writeln!(
+        terminal::stderr(),
+        "Warning: a source of this backup had not finished a restore, and may have lacked keys"
+    )
 }
 
 #[derive(Default)]
@@ -82,7 +86,7 @@ impl Libraries {
             warn_of_mark()?;
         } else if self.0.entry(name.into()).or_insert_with(|| code.into()) != code {
             let name = name.escape_ascii();
-            writeln!(io::stderr(), "Warning: the files differ in library '{name}'. The first file counts")?;
+            writeln!(terminal::stderr(), "Warning: the files differ in library '{name}'. The first file counts")?;
         }
         Ok(())
     }
@@ -103,7 +107,11 @@ impl Libraries {
     pub(super) fn add_to(&self, client: &mut Client) -> io::Result<()> {
         for (name, code) in &self.0 {
             if !add_library(client, code)? {
-                writeln!(io::stdout(), "The target already has a library '{}', and keeps it", name.escape_ascii())?;
+                writeln!(
+                    terminal::stdout(),
+                    "The target already has a library '{}', and keeps it",
+                    name.escape_ascii()
+                )?;
             }
         }
         Ok(())
@@ -197,7 +205,7 @@ pub(super) fn restore_users(manifest: &Manifest, deployment: &mut Deployment) ->
             warnings.insert(format!("a replica may lack the users: {error}"));
         }
     }
-    warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "Warning: {warning}"))
+    warnings.iter().try_for_each(|warning| writeln!(terminal::stderr(), "Warning: {warning}"))
 }
 
 fn add_users(client: &mut Client, lines: &[&String], warnings: &mut BTreeSet<String>) -> io::Result<()> {

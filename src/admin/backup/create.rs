@@ -18,6 +18,7 @@ use crate::admin::client::{is_final, refusal, retry_pause};
 use crate::admin::progress::Progress;
 use crate::base::clock::unix_ms;
 use crate::base::files::sync_folder;
+use crate::base::terminal;
 
 /// Marks the folder of an unfinished backup, and is locked while the tool runs.
 const DRAFT_MANIFEST: &str = "manifest.json.part";
@@ -52,7 +53,7 @@ pub(in crate::admin) fn create(matches: &ArgMatches) -> io::Result<()> {
         sync_folder(&folder)
     };
     complete().map_err(failure_of(&folder))?;
-    writeln!(io::stdout(), "The backup is complete: {} keys in {}", manifest.keys(), folder.display())
+    writeln!(terminal::stdout(), "The backup is complete: {} keys in {}", manifest.keys(), folder.display())
 }
 
 /// Takes a new or empty folder, or clears that of an unfinished backup. Returns the locked draft of the manifest.

@@ -31,6 +31,7 @@ pub(super) use restore::restore;
 
 use super::arguments::{begin_resumable, flag, node, resumable};
 use super::client::{Address, NODE_PORT, Options};
+use crate::base::terminal;
 use primaries::Deployment;
 
 fn command(name: &'static str, about: &str, folder_help: &'static str) -> Command {
@@ -62,7 +63,7 @@ fn start(matches: &ArgMatches) -> io::Result<(PathBuf, Deployment)> {
     // because a misplaced URL may contain a password.
     if matches.get_one::<String>("node").is_some_and(|node| !resolves(node)) {
         writeln!(
-            io::stderr(),
+            terminal::stderr(),
             "Warning: the second argument is not a known address. The order is FOLDER HOST[:PORT]."
         )?;
     }

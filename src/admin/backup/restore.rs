@@ -14,6 +14,7 @@ use super::scan::{Entry, Head, Key, scan};
 use super::upload::{Needs, Upload};
 use crate::admin::client::{Client, refusal};
 use crate::admin::progress::Progress;
+use crate::base::terminal;
 use crate::resp::reply::Reply;
 use crate::slots::Ranges;
 
@@ -43,10 +44,10 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
     let contents = job.inspect(&mut deployment)?;
     let targets = deployment.with_primaries(|nodes| job.check_targets(nodes, &contents))?;
     let names = targets.iter().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
-    writeln!(io::stdout(), "Plan: restore {} keys in {} slots to {names}", contents.keys, job.slots.len())?;
+    writeln!(terminal::stdout(), "Plan: restore {} keys in {} slots to {names}", contents.keys, job.slots.len())?;
     job.rehearse(&contents, &mut deployment).map_err(|error| refusal(format!("{error}\nNothing has changed.")))?;
     if job.is_dry_run {
-        return writeln!(io::stdout(), "Dry run: the backup is intact, and nothing has changed");
+        return writeln!(terminal::stdout(), "Dry run: the backup is intact, and nothing has changed");
     }
     let mut carry_out = || {
         job.copy(&contents, &mut deployment)?;
@@ -56,7 +57,7 @@ pub(in crate::admin) fn restore(matches: &ArgMatches) -> io::Result<()> {
         deployment.with_primaries(|nodes| nodes.iter().try_for_each(|node| node.with(|it| job.mark.remove(it))))
     };
     carry_out().map_err(|error| refusal(format!("{error}\nThe restore is unfinished. Run this command again.")))?;
-    writeln!(io::stdout(), "The restore is complete")
+    writeln!(terminal::stdout(), "The restore is complete")
 }
 
 pub(super) fn parse_slots(text: &str) -> Result<Ranges, &'static str> {
@@ -145,7 +146,7 @@ impl Job {
             is_begun |= node.with(|client| contents.check_databases(client).and_then(|()| self.mark.is_on(client)))?;
         }
         if is_begun {
-            writeln!(io::stdout(), "Continuing an unfinished restore")?;
+            writeln!(terminal::stdout(), "Continuing an unfinished restore")?;
         }
         match self.targets_among(nodes).find(|node| node.keys > 0 && !is_begun && !self.merges) {
             Some(Node { name, keys, .. }) => Err(refusal(format!(
@@ -171,7 +172,11 @@ impl Job {
         let targets: Vec<Capacity> =
             deployment.with_primaries(|nodes| self.targets_among(nodes).map(try_catalog).collect())?;
         for target in targets.iter().filter(|target| target.may_be_importing) {
-            writeln!(io::stderr(), "Warning: '{}' may be in import-mode, so its keys get no trial", target.node.name)?;
+            writeln!(
+                terminal::stderr(),
+                "Warning: '{}' may be in import-mode, so its keys get no trial",
+                target.node.name
+            )?;
         }
         let sample = &contents.sample;
         let mut upload = Upload::new(deployment);
@@ -216,7 +221,7 @@ impl Job {
             if has_marks && before.iter().map(|node| &node.identity).eq(after.iter().map(|node| &node.identity)) {
                 return before.iter().zip(&after).try_for_each(warn_of_evictions);
             }
-            writeln!(io::stdout(), "The primaries have changed, so the keys are sent again")?;
+            writeln!(terminal::stdout(), "The primaries have changed, so the keys are sent again")?;
         }
         Err(refusal(format!("The primaries have changed {MAX_PASSES} times")))
     }
@@ -235,7 +240,7 @@ fn try_key(key: &Key<'_>, path: &Path, targets: &[Capacity], upload: &mut Upload
 fn warn_of_evictions((before, after): (&Node, &Node)) -> io::Result<()> {
     match after.evicted_keys.saturating_sub(before.evicted_keys) {
         0 => Ok(()),
-        count => writeln!(io::stderr(), "Warning: '{}' is full, and has evicted {count} keys", after.name),
+        count => writeln!(terminal::stderr(), "Warning: '{}' is full, and has evicted {count} keys", after.name),
     }
 }
 

@@ -13,7 +13,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::client::{Address, Client, Info, NODE_PORT, Options, at, refusal, retry};
 use super::{cluster_nodes, group_cluster};
-use crate::base::sys;
+use crate::base::{sys, terminal};
 use crate::slots::SLOTS;
 use plan::{Node, Shape};
 
@@ -26,8 +26,8 @@ pub(super) fn command() -> Command {
         .bin_name("basalt create-cluster")
         .about(
             "Joins empty nodes into a cluster. Run it again to finish an interrupted creation; it does not change a \
-             formed cluster. Exits with 0 once all slots are served and all replicas are synchronised. Nodes \
-             with a group line become a cluster of groups: one group may have data, and new groups are added.",
+             formed cluster. Exits with 0 once all slots are served and all replicas are synchronised.\n\n\
+             Nodes with a group line become a cluster of groups: one group may have data, and new groups are added.",
         )
         .after_help("The user, password and TLS options apply to all nodes. -u adds one. -h, -p and -s do not apply.")
         .args([
@@ -81,10 +81,13 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
         return Err(io::Error::other(format!("--{flag} needs nodes with a 'group' line")));
     }
     if shape.primaries < MIN_PRIMARIES_FOR_FAILOVER && replicas > 0 {
-        writeln!(io::stderr(), "Warning: automatic failover needs at least {MIN_PRIMARIES_FOR_FAILOVER} primaries")?;
+        writeln!(
+            terminal::stderr(),
+            "Warning: automatic failover needs at least {MIN_PRIMARIES_FOR_FAILOVER} primaries"
+        )?;
     }
     retry(wait.saturating_sub(start.elapsed()), || round(&options, &addresses, shape))?;
-    writeln!(io::stdout(), "The cluster is complete: {count} nodes serve all {SLOTS} slots")
+    writeln!(terminal::stdout(), "The cluster is complete: {count} nodes serve all {SLOTS} slots")
 }
 
 /// Whether any node that answers has a `group` line. The first node must answer.
@@ -111,7 +114,7 @@ fn round(options: &Options, addresses: &[Address], shape: Shape) -> io::Result<(
     for (index, step) in &steps {
         let address = &addresses[*index];
         clients[*index].run(step).map_err(|error| at(address, error))?;
-        writeln!(io::stdout(), "{address}: {step}")?;
+        writeln!(terminal::stdout(), "{address}: {step}")?;
     }
     let outcome =
         if steps.is_empty() { plan::check_complete(&nodes, shape) } else { Err("the nodes are joining".into()) };

@@ -7,6 +7,7 @@ use super::plan::Layout;
 use super::view::View;
 use crate::admin::client::{Address, accepted, is_final, refusal};
 use crate::admin::users;
+use crate::base::terminal;
 use crate::cluster::groups::MAX_GROUPS;
 
 /// The reply of FUNCTION DUMP without libraries has only a version and a checksum.
@@ -197,5 +198,6 @@ fn plan_users(nodes: &mut Nodes, group: &View, first: &View, inherits: bool) -> 
         }
         _ => "differ from",
     };
-    writeln!(io::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name).map(|()| None)
+    writeln!(terminal::stderr(), "Warning: the users of '{}' {fault} those of '{}'", group.name, first.name)
+        .map(|()| None)
 }

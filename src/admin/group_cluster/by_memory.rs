@@ -8,6 +8,7 @@ use super::level::EVEN_PERCENT;
 use super::memory::Weights;
 use super::plan::Layout;
 use super::view::View;
+use crate::base::terminal;
 use crate::observe::info::bytes_to_human;
 
 /// The most plans in one run. A plan can miss, because clients write, targets evict, and a copy may be more compact.
@@ -23,7 +24,7 @@ pub(super) fn rebalance(tool: &mut Tool, seed: View) -> io::Result<()> {
             return follow_estimate(tool, &groups, &admission);
         };
         let size = |group: &View| format!("'{}' has {}", group.name, bytes_to_human(weights.of(&group.own.slots)));
-        writeln!(io::stdout(), "Measured: {}", groups.iter().map(size).collect::<Vec<_>>().join(", "))?;
+        writeln!(terminal::stdout(), "Measured: {}", groups.iter().map(size).collect::<Vec<_>>().join(", "))?;
         let mut layout = Layout::of(&groups);
         let moves = layout.level(&weights);
         if !moves.is_empty() && plans == MAX_PLANS {
@@ -50,7 +51,10 @@ fn verdict(layout: &Layout, weights: &Weights, groups: usize) -> String {
 }
 
 fn follow_estimate(tool: &mut Tool, groups: &[View], admission: &Admission) -> io::Result<()> {
-    writeln!(io::stderr(), "Warning: a primary's release cannot measure slots, so its keys count as equally large")?;
+    writeln!(
+        terminal::stderr(),
+        "Warning: a primary's release cannot measure slots, so its keys count as equally large"
+    )?;
     let weights = tool.retry(|nodes| nodes.weigh(groups))?;
     tool.carry_out(groups, admission, &Layout::of(groups).level(&weights))?;
     tool.conclude("The slots follow an estimate, and the result is not checked. Run this again after the upgrade")

@@ -22,6 +22,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::arguments::{begin_resumable, flag, resumable};
 use super::client::{Address, NODE_PORT, Options, refusal, retry};
+use crate::base::terminal;
 use crate::slots::SLOTS;
 use admission::Admission;
 use memory::Weights;
@@ -79,7 +80,7 @@ pub(super) fn create(matches: &ArgMatches, addresses: &[Address], replicas: Opti
     // A deployment runs this tool at every start, which must not undo `remove-group`.
     let clusters: Vec<String> = listed.iter().filter(|it| it.is_in_cluster()).map(|it| it.cluster_id.clone()).collect();
     for View { name, .. } in listed.extract_if(.., |it| it.standing == "left" && clusters.contains(&it.cluster_id)) {
-        writeln!(io::stdout(), "Group '{name}' has left the cluster. 'basalt add-group' brings it back")?;
+        writeln!(terminal::stdout(), "Group '{name}' has left the cluster. 'basalt add-group' brings it back")?;
     }
     if tool.replace_lost(matches, &listed)? && tool.is_dry_run {
         return tool.conclude("");
@@ -142,7 +143,7 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
         transfers::await_agreement(&mut tool.nodes, &others, tool.wait)?;
         let seconds = matches.get_one::<u16>("linger").copied().unwrap_or_default();
         if seconds > 0 {
-            writeln!(io::stdout(), "The removal is complete. Clients get {seconds} seconds to reload the slots")?;
+            writeln!(terminal::stdout(), "The removal is complete. Clients get {seconds} seconds to reload the slots")?;
         }
         std::thread::sleep(Duration::from_secs(seconds.into()));
     }
@@ -171,7 +172,7 @@ fn drain_and_leave(tool: &mut Tool, matches: &ArgMatches, name: &str) -> io::Res
         return Err(refusal(format!("Group '{name}' is the only group of its cluster")));
     }
     let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
-    writeln!(io::stdout(), "Plan: drain and remove group '{name}'")?;
+    writeln!(terminal::stdout(), "Plan: drain and remove group '{name}'")?;
     tool.carry_out(&groups, &admission, &Layout::of(&groups).drain(0))?;
     let leaver = groups.remove(0);
     if !tool.is_dry_run {
@@ -190,10 +191,11 @@ fn find_leaver(nodes: &mut Nodes, seed: &View, name: &str) -> io::Result<View> {
         // A node shows its own group as down during every election.
         [row] => nodes.primary_of(row).map_err(|error| match row.is_down && row.id != seed.own.id {
             true => refusal(format!(
-                "{error}\nOnly a group that serves can be drained. Start its members, or see GROUP RECOVER. If it is \
-                 lost for good, make sure that all its members are stopped, and send the first other group's primary \
-                 'CLUSTER GROUPS FORGET {name} FORCE'. That gives up the keys of its {} slots. Then run \
-                 'basalt rebalance'.",
+                "{error}\nOnly a group that serves can be drained. Start its members, or see GROUP RECOVER.\n\
+                 If it is lost for good, give up the keys of its {} slots:\n\
+                 - Make sure that all its members are stopped.\n\
+                 - Send the first other group's primary 'CLUSTER GROUPS FORGET {name} FORCE'.\n\
+                 - Run 'basalt rebalance'.",
                 row.slots.len()
             )),
             false => error,
@@ -257,7 +259,7 @@ impl Tool {
         }
         let groups = self.retry(|nodes| nodes.survey(known))?;
         if groups.iter().any(View::is_busy) {
-            writeln!(io::stdout(), "A transfer is running. The plan will differ once it has ended")?;
+            writeln!(terminal::stdout(), "A transfer is running. The plan will differ once it has ended")?;
         }
         Ok(groups)
     }
@@ -270,14 +272,12 @@ impl Tool {
         let lost = self.retry(|nodes| replacement::lost_groups(nodes, known))?;
         for (_, Row { name, slots, .. }) in &lost {
             let ranges = slots.to_string().trim().replace(' ', ",");
-            writeln!(io::stdout(), "Plan: give the slots of the lost group '{name}' to its new members")?;
-            writeln!(
-                io::stdout(),
-                "To get its keys from a backup afterwards: basalt restore ... --merge --slots {ranges}"
-            )?;
+            writeln!(terminal::stdout(), "Plan: give the slots of the lost group '{name}' to its new members")?;
+            writeln!(terminal::stdout(), "To get its keys from a backup afterwards:")?;
+            writeln!(io::stdout(), "    basalt restore ... --merge --slots {ranges}")?;
         }
         if lost.is_empty() {
-            writeln!(io::stdout(), "The cluster has no lost group to replace")?;
+            writeln!(terminal::stdout(), "The cluster has no lost group to replace")?;
         } else if !self.is_dry_run {
             lost.iter().try_for_each(|(new, _)| self.retry(|nodes| replacement::replace(nodes, new)))?;
             transfers::await_agreement(&mut self.nodes, known, self.wait)?;
@@ -289,7 +289,7 @@ impl Tool {
     fn carry_out(&mut self, groups: &[View], admission: &Admission, moves: &[Move]) -> io::Result<()> {
         let mut steps = admission.describe(groups);
         steps.extend(moves.iter().map(|it| format!("move {}", it.describe(groups))));
-        steps.iter().try_for_each(|step| writeln!(io::stdout(), "Plan: {step}"))?;
+        steps.iter().try_for_each(|step| writeln!(terminal::stdout(), "Plan: {step}"))?;
         let weights = self.check_memory(groups, moves)?;
         if self.is_dry_run || steps.is_empty() {
             return Ok(());
@@ -314,13 +314,13 @@ impl Tool {
         for forecast in (0..groups.len()).map(|group| weights.forecast(groups, group, moves)) {
             fits &= forecast.is_ok() || self.ignores_memory;
             let (Ok(text) | Err(text)) = forecast;
-            writeln!(io::stdout(), "Memory: {text}")?;
+            writeln!(terminal::stdout(), "Memory: {text}")?;
         }
         let advice = "The keys do not fit, so no slot has moved. Raise maxmemory, or add --ignore-memory to try anyway";
         if fits { Ok(weights) } else { Err(refusal(advice)) }
     }
 
     fn conclude(&self, result: &str) -> io::Result<()> {
-        writeln!(io::stdout(), "{}", if self.is_dry_run { "Dry run: nothing has changed" } else { result })
+        writeln!(terminal::stdout(), "{}", if self.is_dry_run { "Dry run: nothing has changed" } else { result })
     }
 }

@@ -19,6 +19,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use super::arguments::{flag, node, parse_and_run};
 use super::client::{Client, Info, Options, is_closed, is_final, refusal};
 use super::cluster_nodes;
+use crate::base::terminal;
 use crate::commands::lookup::Commands;
 use crate::resp::reply::Reply;
 use report::{Findings, Report};
@@ -58,9 +59,11 @@ fn run(matches: &ArgMatches) -> ExitCode {
     if let Err(error) = Options::of_node(matches).and_then(|options| examine_all(&options, sample, &mut report)) {
         report.fail(&error);
     }
-    let text = if matches.get_flag("json") { report.json() } else { report.text() };
     // The exit status also holds if the reader of the report has gone.
-    _ = io::stdout().write_all(text.as_bytes());
+    _ = match matches.get_flag("json") {
+        true => io::stdout().write_all(report.json().as_bytes()),
+        false => write!(terminal::stdout(), "{}", report.text()),
+    };
     ExitCode::from(report.verdict() as u8)
 }
 

@@ -4,10 +4,7 @@
 use unicode_segmentation::UnicodeSegmentation;
 use unicode_width::UnicodeWidthStr;
 
-/// Returns the columns of `text`. Characters are measured one by one, because terminals form no ligatures.
-pub(super) fn width_of(text: &str) -> usize {
-    text.graphemes(true).map(UnicodeWidthStr::width).sum()
-}
+use crate::base::terminal::width_of;
 
 pub(super) fn align_right(text: &str, width: usize) -> String {
     " ".repeat(width.saturating_sub(width_of(text))) + text

@@ -1,9 +1,10 @@
 //! Lays out a frame (one sample of console data) as lines of text.
 
-use super::columns::{align_right, cut_end, cut_middle, width_of};
+use super::columns::{align_right, cut_end, cut_middle};
 use crate::admin::sample::frame::{
     Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share,
 };
+use crate::base::terminal::width_of;
 
 const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.

@@ -22,21 +22,52 @@ use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 
-use crate::base::clock;
 use crate::base::sys::MappedFile;
+use crate::base::{clock, terminal};
 use crate::config::Config;
 use crate::config::cli::{Checker, version_line};
 use crate::persistence::compressed;
 use source::Source;
 
-const RDB_USAGE: &str = "Usage: basalt check-rdb [--config FILE] FILE...";
-const AOF_USAGE: &str = "Usage: basalt check-aof [--config FILE] [--format-only] [--fix] [--accept-edits] \
-    [--truncate-to-timestamp SECONDS] FILE|MANIFEST";
+const RDB_USAGE: &str = "\
+Usage: basalt check-rdb [OPTIONS] FILE...
+
+Checks that a node would load each snapshot, and locates any damage. It changes
+no file. The exit status is 0 if all files are valid, otherwise 1.
+
+Options:
+      --config FILE  Judge the data under the directives of this configuration
+  -v, --version      Print version
+  -h, --help         Print help";
+
+const AOF_USAGE: &str = "\
+Usage: basalt check-aof [OPTIONS] FILE|MANIFEST
+
+Checks that a node would load an append-only file, or all files of a manifest.
+The exit status is 0 if they are valid or have been repaired, otherwise 1.
+
+Options:
+      --config FILE   Judge the data under the directives of this configuration
+      --format-only   Do not replay the commands, which takes the time and
+                      memory of a start
+      --fix           Ask, and then cut the last file at its first damage. All
+                      later writes are dropped
+      --accept-edits  Remove the checksums and replication positions of files
+                      that were edited on purpose. Do not use it on damage:
+                      wrong values would pass
+      --truncate-to-timestamp SECONDS
+                      Drop the writes after this Unix time, without asking. The
+                      node must have run with 'aof-timestamp-enabled yes'
+  -v, --version       Print version
+  -h, --help          Print help
+
+Stop the node before --fix, --accept-edits or --truncate-to-timestamp. They
+change files, and keep what they remove in a file beside the original.";
 
 /// Runs a checker on the process's standard streams. Returns whether the check passed.
 pub fn main(checker: Checker, args: &[OsString]) -> bool {
     // An error means that stdout is closed, so it cannot be reported.
-    run_with(checker, args, true, &mut io::stdout().lock(), &mut io::stdin().lock()).unwrap_or(false)
+    run_with(checker, args, true, &mut terminal::stdout(), &mut io::stdin().lock()).unwrap_or(false)
 }
 
 /// Runs a checker with `args` and returns whether the check passed. Errors come from writing to `out`. It is for
