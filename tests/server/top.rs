@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
 use crate::common::server::basalt_binary;
-use crate::common::{Server, wait_until};
+use crate::common::{Kind, Node, Server, tool, wait_until};
 use crate::server::client_tools::terminal;
 
 fn top(server: &Server) -> Command {
@@ -114,6 +114,29 @@ pub(super) fn shown_at_80_columns(mut command: Command) -> String {
     _ = screen.read_to_end(&mut shown);
     child.wait().unwrap();
     String::from_utf8(shown).unwrap()
+}
+
+#[test]
+fn an_inactive_shard_is_labelled_and_captions_are_whole_at_80_columns() {
+    let server = Server::basalt(&["--shards", "2", "--shards-active", "1"]);
+    let mut conn = server.conn();
+    for line in ["HOTKEYS START METRICS 1 NET", "SET key value", "HOTKEYS STOP"] {
+        conn.ok(line);
+    }
+    let mut command = top(&server);
+    command.arg("--once");
+    let text = shown_at_80_columns(command);
+    for part in ["1 of 2 active", "\n1 inactive ", "RESET),", " traffic"] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    assert!(!text.contains("0 inactive"), "{text}");
+}
+
+#[test]
+fn redis_is_shown_without_shards() {
+    let node = Node::start(Kind::Redis, &[]);
+    let text = tool::run(&format!("top -p {}", node.port));
+    assert!(text.contains("reports no shards") && text.contains("this node"), "{text}");
 }
 
 #[test]

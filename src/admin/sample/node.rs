@@ -114,7 +114,7 @@ pub(super) fn summary(now: &InfoSnapshot) -> Vec<String> {
     };
     let facts = [
         format!("{} on port {}", now.role(), now.text("tcp_port")),
-        format!("version {version}"),
+        if version.number.is_empty() { "not a Basalt node".to_owned() } else { format!("version {version}") },
         now.text("multiplexing_api").to_owned(),
         format!("up {}", age(now.number("uptime_in_seconds"))),
     ];
@@ -202,17 +202,28 @@ pub(super) fn miss_ratios(now: &InfoSnapshot) -> Vec<Stat> {
     sizes.map(figure).into()
 }
 
+/// Builds the panel of shards. The first `active_shards` of them are active.
 pub(super) fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
+    let all = now.shards().count();
+    if all == 0 {
+        return Panel::with_note("This server reports no shards");
+    }
+    let active = now.text("active_shards").parse().unwrap_or(all);
     let row = |(index, shard): (usize, Fields<'_>)| {
         let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));
         let load = rate("cpu_usec").map(|used| share(used, 1e6));
         let (clients, keys) = (count(shard.number("connections")), count(shard.number("keys")));
-        let cells =
-            [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
-        Row { bar: load.or(Some(0.0)), is_alarming: load > Some(CPU_ALARM_THRESHOLD), ..Row::new(cells) }
+        let is_active = index < active;
+        let name = if is_active { index.to_string() } else { format!("{index} inactive") };
+        let cells = [name, clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
+        let bar = is_active.then(|| load.unwrap_or(0.0));
+        Row { bar, is_alarming: load > Some(CPU_ALARM_THRESHOLD), ..Row::new(cells) }
     };
-    let note = format!("one thread each; {}/s out", format_or_dash(now.rate(before, "total_net_output_bytes"), bytes));
-    Panel { note, rows: now.shards().enumerate().map(row).collect() }
+    let output = format_or_dash(now.rate(before, "total_net_output_bytes"), bytes);
+    Panel {
+        note: format!("{active} of {all} active; {output}/s out"),
+        rows: now.shards().enumerate().map(row).collect(),
+    }
 }
 
 /// Builds the replication panel: this node, its primary above and its replicas below. No other node is queried.
@@ -255,7 +266,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
         let sync = now.line("full_sync", index);
         with_progress(row, sync.and_then(|sync| Progress::of("sync", sync.text("perc"), sync.text("eta_seconds"))))
     }));
-    Panel { note: if rows.len() == 1 { "no replicas" } else { "replicas ack once per second" }.into(), rows }
+    Panel { note: if rows.len() == 1 { "no replicas" } else { "acks come once per second" }.into(), rows }
 }
 
 /// How far one step of a full sync is.

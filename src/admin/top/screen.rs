@@ -1,10 +1,12 @@
 //! Lays out a frame (one sample of console data) as lines of text.
 
+use std::iter;
+
 use super::columns::{align_right, cut_end, cut_middle};
 use crate::admin::sample::frame::{
     Frame, Headline, Panel, Point, Row, Stat, Topic, bytes, count, microseconds, percent, share,
 };
-use crate::base::terminal::width_of;
+use crate::base::terminal::{break_line, width_of};
 
 const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.
@@ -23,6 +25,8 @@ const CHARTS: [Chart; 6] = [
 ];
 const MIN_HEIGHT_FOR_ALL_CHARTS: usize = 30;
 const MIN_HEIGHT_FOR_FULL_LAYOUT: usize = 48;
+/// The rows of members or shards that take priority over captions. Most groups have three members.
+const MIN_NODE_ROWS: usize = 3;
 const SPARKLINE_CHARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
 /// A chart's label and values.
@@ -56,6 +60,21 @@ impl Line {
         self
     }
 
+    /// Breaks the last part at spaces, and indents its further lines by the width of the other parts.
+    fn wrap(mut self, width: usize) -> Vec<Line> {
+        let Some((style, text)) = self.0.pop() else { return vec![self] };
+        let indent = self.width();
+        let starts = iter::once(self).chain(iter::repeat(Line::of(Style::Plain, " ".repeat(indent))));
+        starts
+            .zip(break_line(&text, width.saturating_sub(indent)))
+            .map(|(start, text)| start.and(style, text))
+            .collect()
+    }
+
+    fn width(&self) -> usize {
+        self.0.iter().map(|(_, text)| width_of(text)).sum()
+    }
+
     /// Truncates or pads the line to exactly `width` columns.
     fn fit_to_width(mut self, mut width: usize) -> Line {
         for (_, text) in &mut self.0 {
@@ -81,29 +100,31 @@ struct Layout {
     nodes: usize,
     /// The maximum number of rows in the other tables.
     ranks: usize,
-    /// Whether to omit blank lines and put each title on the same line as its column headings.
+    /// Whether to omit blank lines, and put each title on the same line as its column headings if it fits.
     is_compact: bool,
+    /// Whether to omit a caption that would need a line of its own.
+    omits_long_captions: bool,
 }
 
 /// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the ranked tables (hot keys,
-/// clients and so on) shrink first, then the others.
+/// clients and so on) shrink first, then the others. A caption is never cut, but is omitted as the last resort.
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
-    let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
+    let mut lines = Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")).wrap(width);
+    lines.extend(status.wrap(width));
     lines.extend(frame.problems.iter().flat_map(|it| wrap(Style::Alarm, &format!("{} {}", it.text, it.remedy), width)));
     lines.extend(frame.group.iter().chain(&frame.cluster).flat_map(|each| headline(each, width)));
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
     let charts = if height < MIN_HEIGHT_FOR_ALL_CHARTS { &CHARTS[..2] } else { &CHARTS };
     for row in charts.chunks(panels_per_row(width)) {
-        lines.extend(side_by_side(row, width, |each, width| vec![chart(frame, *each, width)]));
+        lines.extend(side_by_side(row, width, |each, width| chart(frame, *each, width)));
     }
     let room = height.saturating_sub(lines.len());
     let longest = frame.panels.iter().map(|(_, panel)| panel.rows.len()).max().unwrap_or(0).min(room);
-    let limits = (3..=longest).rev().map(|rows| (longest, rows));
     let mut body = Vec::new();
-    for (nodes, ranks) in limits.chain((1..=longest).rev().map(|rows| (rows, rows.min(2)))) {
-        body = panels(frame, width, Layout { nodes, ranks, is_compact });
+    for layout in layouts(longest, is_compact) {
+        body = panels(frame, width, layout);
         if body.len() <= room {
             break;
         }
@@ -111,21 +132,24 @@ pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> 
     lines.into_iter().chain(body).take(height).map(|line| line.fit_to_width(width)).collect()
 }
 
+/// Returns the layouts for tables of up to `longest` rows, the best first.
+fn layouts(longest: usize, is_compact: bool) -> impl Iterator<Item = Layout> {
+    let fewer_ranks = (3..=longest).rev().map(move |rows| (longest, rows));
+    let limits = fewer_ranks.chain((1..=longest).rev().map(|rows| (rows, rows.min(2))));
+    let min_nodes = longest.min(MIN_NODE_ROWS);
+    let with_captions = limits.clone().filter(move |(nodes, _)| *nodes >= min_nodes).chain([(min_nodes, 1)]);
+    let layout = move |(nodes, ranks), omits_long_captions| Layout { nodes, ranks, is_compact, omits_long_captions };
+    with_captions.map(move |rows| layout(rows, false)).chain(limits.map(move |rows| layout(rows, true)))
+}
+
 fn headline(headline: &Headline, width: usize) -> impl Iterator<Item = Line> {
     let style = if headline.is_alarming { Style::Alarm } else { Style::Bold };
     wrap(style, &headline.text, width).into_iter().chain(wrap(Style::Alarm, &headline.problem, width))
 }
 
-/// Breaks `text` into lines at spaces. A word that is longer than `width` gets its own line.
+/// Breaks `text` into lines at spaces. An empty text takes no line.
 fn wrap(style: Style, text: &str, width: usize) -> Vec<Line> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if width_of(line) + width_of(word) < width => line.extend([" ", word]),
-            Some(_) | None => lines.push(word.to_owned()),
-        }
-    }
-    lines.into_iter().map(|line| Line::of(style, line)).collect()
+    if text.is_empty() { Vec::new() } else { Line::of(style, text).wrap(width) }
 }
 
 fn panels_per_row(width: usize) -> usize {
@@ -134,18 +158,18 @@ fn panels_per_row(width: usize) -> usize {
 
 fn stats(figures: &[Stat], width: usize) -> Vec<Line> {
     let block = |figure: &Stat| {
-        let line = Line::of(Style::Plain, format!("{:13}", figure.label));
+        let line = Line::of(Style::Plain, format!("{:12} ", figure.label));
         vec![line.and(Style::Bold, format!("{:9}", figure.value)).and(Style::Faint, &figure.detail)]
     };
     let across = ((width + PANEL_GAP_COLUMNS) / (MIN_PANEL_WIDTH + PANEL_GAP_COLUMNS)).clamp(1, 3);
     figures.chunks(across).flat_map(|row| side_by_side(row, width, |figure, _| block(figure))).collect()
 }
 
-fn chart(frame: &Frame, chart: Chart, width: usize) -> Line {
+fn chart(frame: &Frame, chart: Chart, width: usize) -> Vec<Line> {
     let (Chart::Latency(name, _) | Chart::Other(name, ..)) = chart;
     let label = Line::of(Style::Plain, format!("{name:7}"));
     if matches!(chart, Chart::Latency(..)) && !frame.latency_problem.is_empty() {
-        return label.and(Style::Faint, &frame.latency_problem);
+        return label.and(Style::Faint, &frame.latency_problem).wrap(width);
     }
     let points = &frame.history[frame.history.len().saturating_sub(width.saturating_sub(CHART_LABEL_WIDTH))..];
     let values = points.iter().map(|point| match chart {
@@ -156,7 +180,7 @@ fn chart(frame: &Frame, chart: Chart, width: usize) -> Line {
     let level = |value| SPARKLINE_CHARS[(share(value, peak) * (SPARKLINE_CHARS.len() - 1) as f64).round() as usize];
     let marks: String = values.map(|value| value.map_or(' ', level)).collect();
     let peak = if let Chart::Other(.., format) = chart { format(peak) } else { microseconds(peak) };
-    label.and(Style::Faint, format!("max {peak}")).fit_to_width(CHART_LABEL_WIDTH).and(Style::Accent, marks)
+    vec![label.and(Style::Faint, format!("max {peak}")).fit_to_width(CHART_LABEL_WIDTH).and(Style::Accent, marks)]
 }
 
 fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
@@ -211,11 +235,15 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
             .iter()
             .fold(start.fit_to_width(room), |line, &(at, width)| line.and(style, align_right(&row.cells[at], width)))
     };
-    let title = title.and(Style::Faint, format!("  {hidden}{}", panel.note));
-    let mut lines = if layout.is_compact {
+    let title = title.and(Style::Faint, format!("  {hidden}"));
+    let captioned = title.clone().and(Style::Faint, &panel.note);
+    let mut lines = if layout.is_compact && captioned.width() <= room {
+        vec![finish(captioned, &head, Style::Faint)]
+    } else if layout.omits_long_captions {
         vec![finish(title, &head, Style::Faint)]
     } else {
-        vec![title, finish(Line::of(Style::Faint, cell(&head, 0)), &head, Style::Faint)]
+        let headings = finish(Line::of(Style::Faint, cell(&head, 0)), &head, Style::Faint);
+        captioned.wrap(width).into_iter().chain([headings]).collect()
     };
     let lists_keys = matches!(topic, Topic::Prefixes | Topic::HotKeys | Topic::LargestKeys);
     let cut = if lists_keys { cut_middle } else { cut_end };
@@ -242,7 +270,7 @@ mod tests {
     fn lines_for(names: [&str; 2], width: usize) -> Vec<String> {
         let row = |name| Row::new([name, "1", "2", "3", "4", "5", "6"].map(String::from)).with_bar(1.0, 2.0);
         let panel = Panel { note: String::new(), rows: names.map(row).into() };
-        let layout = Layout { nodes: 2, ranks: 2, is_compact: true };
+        let layout = Layout { nodes: 2, ranks: 2, is_compact: true, omits_long_captions: true };
         table(Topic::Prefixes, &panel, width, layout).iter().map(Line::plain).collect()
     }
 
@@ -252,6 +280,25 @@ mod tests {
             for line in lines_for([&"用".repeat(20), &"e\u{301}".repeat(30)], width) {
                 assert_eq!(line.replace('用', "xx").replace('\u{301}', "").chars().count(), width, "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn captions_are_whole_at_80_columns_until_the_rows_need_their_lines() {
+        let panel = |topic: Topic| {
+            let row = Row { cells: vec!["1".to_owned(); topic.columns().len()], ..Row::default() };
+            (
+                topic,
+                Panel { note: "manual run 20 min ago (until HOTKEYS RESET), by traffic".into(), rows: vec![row; 8] },
+            )
+        };
+        let panels = [Topic::Shards, Topic::Replication, Topic::Prefixes, Topic::HotKeys, Topic::Clients].map(panel);
+        let frame = Frame { summary: vec!["a fact of the node".into(); 5], panels: panels.into(), ..Frame::default() };
+        for (height, captions) in [(usize::MAX, 5), (40, 5), (24, 5), (14, 0)] {
+            let lines = draw(&frame, Line::default(), 80, height);
+            let text = lines.iter().map(Line::plain).collect::<Vec<_>>().join("\n");
+            assert!(!text.contains('…') && text.contains("Hot keys"), "{text}");
+            assert_eq!(["manual", "traffic"].map(|word| text.matches(word).count()), [captions; 2], "{text}");
         }
     }
 
