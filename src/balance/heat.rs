@@ -130,7 +130,7 @@ impl Heat {
         Some(Decision {
             active,
             slots,
-            reason: format!("hot slots put {old:.0}% of the command time on one core and new borders {new:.0}%"),
+            reason: format!("moving hot slots cuts the busiest shard's share of the work from {old:.0}% to {new:.0}%"),
         })
     }
 

@@ -33,6 +33,8 @@ const SATURATION_THRESHOLD: f64 = 0.03;
 const MAX_PIPELINE_DEPTH: f64 = 1000.0;
 /// The CPU usage, in CPUs, below which the metrics are too erratic to indicate a new load.
 const IDLE_CPU_THRESHOLD: f64 = 0.1;
+/// The rate below which the log calls a node idle. Monitoring alone causes a few requests per second.
+const IDLE_COMMANDS_PER_SECOND: f64 = 10.0;
 /// A longer run-queue wait beside an idle CPU, in CPUs, means that the kernel has put two busy threads on one CPU.
 const MAX_TOLERATED_WAIT: f64 = 0.3;
 
@@ -255,11 +257,20 @@ impl Load {
     }
 }
 
+/// Describes the load for the log. CPU time is in percent of one CPU.
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LoadMetrics { commands, clients, queued, busy, waited, .. } = self.total;
-        write!(f, "{commands:.0} requests/s of {clients:.0} clients with {queued:.0} queued ")?;
-        write!(f, "use {busy:.2} processors and wait for {waited:.2}")
+        if commands < IDLE_COMMANDS_PER_SECOND && busy < IDLE_CPU_THRESHOLD {
+            return f.write_str("the node is idle");
+        }
+        let plural = if clients.round() == 1.0 { "" } else { "s" };
+        write!(
+            f,
+            "{commands:.0} requests/s from {:.0} client{plural}, {queued:.0} of them waiting; ",
+            clients.round()
+        )?;
+        write!(f, "CPU use {:.0}%, CPU wait {:.0}%", 100.0 * busy, 100.0 * waited)
     }
 }
 
@@ -304,4 +315,18 @@ impl Window {
 
 fn is_near(a: f64, b: f64) -> bool {
     a.max(b) <= SIGNIFICANT_RATIO * a.min(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_is_described_in_plain_words() {
+        let text = |total| Load { total, ..Load::default() }.to_string();
+        let idle = LoadMetrics { commands: 1.0, waited: 0.01, ..LoadMetrics::default() };
+        assert_eq!(text(idle), "the node is idle");
+        let busy = LoadMetrics { commands: 52_000.0, clients: 50.0, queued: 12.0, busy: 1.4, ..idle };
+        assert_eq!(text(busy), "52000 requests/s from 50 clients, 12 of them waiting; CPU use 140%, CPU wait 1%");
+    }
 }

@@ -257,15 +257,15 @@ enum Reason {
 impl Reason {
     fn text(self) -> &'static str {
         match self {
-            Reason::Queueing => "more cores can serve more",
-            Reason::Probe => "more cores may serve more",
-            Reason::Overshoot => "the last step was too large",
-            Reason::Spare => "fewer cores are enough",
-            Reason::Contention => "other threads need the processors",
-            Reason::Loss => "more cores have not served more",
-            Reason::HotSlot => "a hot slot delays the others",
-            Reason::Floor => "a large data set keeps more cores ready",
-            Reason::Configuration => "the configuration demands it",
+            Reason::Queueing => "more shards can serve more requests",
+            Reason::Probe => "trying whether more shards serve more requests",
+            Reason::Overshoot => "the last change added too many shards",
+            Reason::Spare => "fewer shards are enough",
+            Reason::Contention => "other threads need the CPUs",
+            Reason::Loss => "the added shards did not serve more requests",
+            Reason::HotSlot => "slow commands on one slot delay other clients",
+            Reason::Floor => "a large data set needs more shards on standby",
+            Reason::Configuration => "the configuration requires this number",
         }
     }
 }

@@ -141,9 +141,10 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let shards = placement.shards.len();
     raise_file_limit_or_lower_maxclients(&mut config, shards)?;
     info!(
-        "Basalt {VERSION} starts: {shards} shard{} on {} CPUs, PID: {}",
+        "Basalt {VERSION} starts: {shards} shard{} on {} CPU{}, PID: {}",
         if shards == 1 { "" } else { "s" },
         cpus.len(),
+        if cpus.len() == 1 { "" } else { "s" },
         std::process::id()
     );
     if config.file.is_none() {

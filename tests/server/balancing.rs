@@ -38,6 +38,7 @@ fn shards_are_activated_and_deactivated() {
     wait_for_active(&mut conn, 2);
     conn.ok("CONFIG SET shards-active 0");
     wait_until("the idle node deactivates a shard", || server.log().contains("from 2 to 1 active shards:"));
+    assert!(!server.log().contains("processors"), "{}", server.log());
     wait_for_active(&mut conn, 1);
     others.iter_mut().for_each(|other| assert_eq!(other.ok("DEBUG DIGEST"), digest));
 }

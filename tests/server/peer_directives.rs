@@ -95,7 +95,7 @@ fn all_threads_and_the_shard_count_follow_the_cpu_list() {
         let status = fs::read_to_string(thread.unwrap().path().join("status")).unwrap();
         assert!(status.contains(&format!("Cpus_allowed_list:\t{}\n", cpus[1])), "{status}");
     }
-    assert_eq!(lines_with(&server, "1 shard on 1 CPUs").len(), 1, "{}", server.log());
+    assert_eq!(lines_with(&server, "1 shard on 1 CPU,").len(), 1, "{}", server.log());
     let server = Server::basalt(&["--server_cpulist", "1023"]);
     assert_eq!(lines_with(&server, "'server-cpulist' has no effect").len(), 1, "{}", server.log());
 }

@@ -91,8 +91,9 @@ pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: M
     if steps > 0 {
         let slots = core.with(|shard, _| shard.env.slots.clone());
         info!(
-            "Moved slots between shards in {steps} steps and {} ms. New slot map: {slots}",
-            started.elapsed().as_millis()
+            "Moved slots between shards in {} ms ({steps} step{}). New map of slots to shards: {slots}",
+            started.elapsed().as_millis(),
+            if steps == 1 { "" } else { "s" }
         );
     }
     outcome
