@@ -241,7 +241,8 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     info!("Server initialized");
     for (kind, port) in config.ports() {
         for address in &config.bind {
-            info!("{listens} {kind} {address}:{port}");
+            let condition = if address.optional { " (if that address is available)" } else { "" };
+            info!("{listens} {kind} {}:{port}{condition}", address.host);
         }
     }
     if !config.unixsocket.is_empty() {
