@@ -129,7 +129,7 @@ pub(crate) struct Memory {
     pub miss_ratio: Arc<Estimator>,
     /// About when a request last needed a value of the SSD tier in memory, in steady time.
     pub(super) cold_need_ms: AtomicU64,
-    pub(super) cold_overdraft: Overdraft,
+    pub(super) cold_overdraft: Arc<Overdraft>,
 }
 
 /// Scripts and functions.

@@ -114,7 +114,7 @@ async fn send_cold_output(core: &Core<Shard>, socket: SocketId, outputs: Vec<Col
             if let Some(stubs) = stubs {
                 cold.fill(&fetch(core, stubs).await.unwrap_or_default(), |_| ());
             }
-            core.with(|shard, _| credit.release(&shard.env));
+            drop(credit);
             core.with(|_, io| match cold.take_piece() {
                 Some(piece) => io.send(socket, piece),
                 None => io.close(socket),

@@ -126,28 +126,32 @@ impl Overdraft {
     }
 }
 
-/// Room for fetched values and the replies that copy them. Without a reservation, it holds the [`Overdraft`].
-pub(in crate::shard) struct FetchCredit(Option<Reservation>);
+/// Room for fetched values and the replies that copy them, until this is dropped.
+#[derive(Default)]
+pub(in crate::shard) struct FetchCredit {
+    _reservation: Option<Reservation>,
+    overdraft: Option<Arc<Overdraft>>,
+}
 
 impl FetchCredit {
     pub(in crate::shard) fn take(env: &Env, stubs: &[Stub]) -> Option<FetchCredit> {
         if is_small(stubs) {
-            return Some(FetchCredit::empty());
+            return Some(FetchCredit::default());
         }
         let headroom = Headroom::now();
-        let reservation = headroom.reserve(2 * total_bytes(stubs));
-        let is_granted =
-            reservation.is_some() || env.shared.memory.cold_overdraft.try_take(headroom, env.now.steady_ms);
-        is_granted.then_some(FetchCredit(reservation))
+        if let Some(reservation) = headroom.reserve(2 * total_bytes(stubs)) {
+            return Some(FetchCredit { _reservation: Some(reservation), overdraft: None });
+        }
+        let overdraft = &env.shared.memory.cold_overdraft;
+        let is_granted = overdraft.try_take(headroom, env.now.steady_ms);
+        is_granted.then(|| FetchCredit { _reservation: None, overdraft: Some(overdraft.clone()) })
     }
+}
 
-    fn empty() -> FetchCredit {
-        FetchCredit(Some(Reservation::default()))
-    }
-
-    pub(in crate::shard) fn release(self, env: &Env) {
-        if self.0.is_none() {
-            env.shared.memory.cold_overdraft.is_taken.store(false, SeqCst);
+impl Drop for FetchCredit {
+    fn drop(&mut self) {
+        if let Some(overdraft) = &self.overdraft {
+            overdraft.is_taken.store(false, SeqCst);
         }
     }
 }
@@ -155,7 +159,7 @@ impl FetchCredit {
 impl TierDriver {
     fn fetch_for_reply(&mut self, env: &Env, recipient: Recipient, stubs: Vec<Stub>) {
         if is_small(&stubs) {
-            self.reader.fetch(Purpose::Reply(recipient, FetchCredit::empty()), stubs);
+            self.reader.fetch(Purpose::Reply(recipient, FetchCredit::default()), stubs);
         } else {
             self.awaiting_credit.push_back((recipient, stubs));
             self.grant_credit(env);
@@ -428,7 +432,7 @@ impl TierTick<'_> {
                         cold.fill(&values, |text| self.metrics.stats.record_error(text));
                         self.clients.mark_socket_for_flush(socket);
                     }
-                    credit.release(self.env);
+                    drop(credit);
                 }
                 Purpose::Snapshot(window) => self.data.keyspace.return_cold_window(window, values),
                 Purpose::Task(sender) => sender.send(values),
