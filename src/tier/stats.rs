@@ -49,16 +49,16 @@ impl Stub {
         opened().stats.value_bytes.fetch_add((sign * self.len() as i64) as u64, Relaxed);
     }
 
+    pub(crate) fn count_spill(&self) {
+        opened().stats.spilled_bytes.fetch_add(self.len() as u64, Relaxed);
+    }
+
     pub(crate) fn count_hit(&self) {
         opened().stats.hits.fetch_add(1, Relaxed);
     }
 }
 
 impl Tier {
-    pub(crate) fn count_spilled(&self, bytes: usize) {
-        self.stats.spilled_bytes.fetch_add(bytes as u64, Relaxed);
-    }
-
     /// Returns about the memory that the cold keys take.
     pub(crate) fn stub_bytes(&self) -> usize {
         (self.stats.values.load(Relaxed) * STUB_BYTES + self.stats.key_bytes.load(Relaxed)) as usize

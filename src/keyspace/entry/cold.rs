@@ -46,13 +46,16 @@ impl Entry {
         self.value().warm()?.cold_len(takes_collections).filter(|len| tier::accepts_length(*len))
     }
 
-    /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns its length there, or `None` without room.
+    /// Moves a [spillable](Entry::spillable_len) value to the tier. Returns about the bytes that this frees, or `None`
+    /// without room.
     pub(in crate::keyspace) fn spill(&mut self, packer: &mut Packer, compressor: &mut Compressor) -> Option<usize> {
+        let uncompressed_len = self.compressible().map_or(0, <[u8]>::len);
         compressor.on_spill(self);
         let stub = self.value().warm()?.pack(packer)?;
-        let len = stub.len();
+        stub.count_spill();
+        let freed_bytes = stub.len().max(uncompressed_len);
         self.make_cold(stub);
-        Some(len)
+        Some(freed_bytes)
     }
 
     pub(in crate::keyspace) fn make_cold(&mut self, stub: Stub) {

@@ -84,9 +84,10 @@ impl Keyspace {
             spiller.stored_bytes = 0;
         }
         let loading = incoming.map(Incoming::tables_mut).unwrap_or_default();
-        let (max_visits, mut bytes) = (spiller.lap.visits + MAX_VISITS_PER_STEP, 0);
+        let max_visits = spiller.lap.visits + MAX_VISITS_PER_STEP;
+        // The step's work goes by plain lengths. A string that was compressed already frees less.
+        let mut plain_bytes = 0;
         let mut freed_bytes = 0;
-        let mut shrunk_bytes = 0;
         'step: while spiller.lap.visits < max_visits {
             let lap = &mut spiller.lap;
             let Some((segment, next)) = lap.hand.segment(self.tables.iter_mut().chain(&mut *loading)) else {
@@ -102,19 +103,17 @@ impl Keyspace {
             let mut spared_bytes = 0;
             for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
                 let Some(len) = entry.spillable_len(*takes_collections) else { continue };
-                let plain_len = entry.compressible().map_or(0, <[u8]>::len);
                 if undo_log::needs_in_memory(|| self.hasher.hash(entry.key())) {
                     continue;
                 } else if entry.was_read() && !spiller.takes_all || pins.contains(|| self.hasher.hash(entry.key())) {
                     spared_bytes += len;
-                } else if freed_bytes < MAX_BYTES_PER_STEP
+                } else if plain_bytes < MAX_BYTES_PER_STEP
                     && tier.extents.has_room()
-                    && let Some(cold_len) = entry.spill(packer, &mut self.compressor)
+                    && let Some(freed) = entry.spill(packer, &mut self.compressor)
                 {
                     rare_path!("a value is spilled");
-                    bytes += cold_len;
-                    shrunk_bytes += plain_len.saturating_sub(cold_len);
-                    freed_bytes += len;
+                    plain_bytes += len;
+                    freed_bytes += freed;
                     lap.spilled_bytes += len;
                 } else {
                     // The next step starts the segment again, because its entries may have moved.
@@ -126,8 +125,7 @@ impl Keyspace {
             (lap.hand, lap.visits) = (next, lap.visits + segment.len() + 1);
         }
         // A block or script may spill many tables before the background task frees any.
-        lazy_free::keep_pace_with(freed_bytes);
-        tier.count_spilled(bytes);
-        bytes + shrunk_bytes
+        lazy_free::keep_pace_with(plain_bytes);
+        freed_bytes
     }
 }
