@@ -19,7 +19,7 @@ use tracing::warn;
 use super::threads::{self, SpawnError};
 use super::{DriverKind, spawn_helper};
 use crate::base::transit::Transit;
-use crate::tier::{Job, Tier, Write};
+use crate::tier::{Blocks, Job, Tier, Write};
 
 const THREAD_NAME: &str = "basalt-tier";
 const SHARDS_PER_EXECUTOR: usize = 8;
@@ -131,7 +131,7 @@ async fn run(tier: &Tier, file: &DmaFile, job: Job) {
     }
 }
 
-async fn read_range(tier: &Tier, file: &DmaFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
+async fn read_range(tier: &Tier, file: &DmaFile, range: &Range<u64>) -> io::Result<Blocks> {
     let (position, len, wanted) = tier.file.blocks_around(range);
     let _transit = Transit::of(len);
     let mut bytes: Vec<u8> = Vec::new();
@@ -146,7 +146,7 @@ async fn read_range(tier: &Tier, file: &DmaFile, range: &Range<u64>) -> io::Resu
             glommio::timer::sleep(pause).await;
         }
     }
-    Ok(bytes)
+    Ok(bytes.into())
 }
 
 async fn write_extent(tier: &Tier, file: &DmaFile, write: &Write) -> io::Result<()> {

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::Blocks;
 use crate::base::random::random_u64;
 
 /// Zero turns each of these off.
@@ -27,15 +28,15 @@ impl Faults {
     }
 
     /// Lets some first reads fail or flip a bit.
-    pub(super) fn spoil(&self, mut bytes: Vec<u8>, is_retry: bool) -> Vec<u8> {
+    pub(super) fn spoil(&self, mut blocks: Blocks, is_retry: bool) -> Blocks {
         if !is_retry && strikes(&self.bad_read_one_in) {
-            let at = random_u64() as usize % (2 * bytes.len() + 1);
-            match bytes.get_mut(at) {
+            let at = random_u64() as usize % (2 * blocks.bytes().len() + 1);
+            match blocks.bytes_mut().get_mut(at) {
                 Some(byte) => *byte ^= 1,
-                None => bytes.clear(),
+                None => return Blocks::default(),
             }
         }
-        bytes
+        blocks
     }
 
     pub(super) fn check_write(&self) -> io::Result<()> {

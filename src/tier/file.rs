@@ -141,7 +141,7 @@ impl TierFile {
         Transfer { rest: 0..len, block_bytes: self.block_bytes as usize, retries: 0 }
     }
 
-    pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Blocks> {
         let (position, len, wanted) = self.blocks_around(range);
         let mut blocks = Blocks::new(len);
         self.transfer(len).run(|done| self.file.read_at(&mut blocks.bytes_mut()[done..], position + done as u64))?;
@@ -209,7 +209,8 @@ impl Transfer {
     }
 }
 
-/// A buffer that is aligned for direct I/O.
+/// The buffer of a read or a write. A new one is aligned for direct I/O.
+#[derive(Default)]
 pub(crate) struct Blocks {
     buffer: Vec<u8>,
     start: usize,
@@ -226,14 +227,25 @@ impl Blocks {
         Blocks { buffer, start, _transit: Transit::of(len + alignment) }
     }
 
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.buffer[self.start..]
+    }
+
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.buffer[self.start..]
     }
 
-    pub(crate) fn into_part(mut self, part: Range<usize>) -> Vec<u8> {
+    /// Narrows the buffer to `part`, without moving its bytes.
+    pub(crate) fn into_part(mut self, part: Range<usize>) -> Blocks {
         self.buffer.truncate(self.start + part.end);
-        self.buffer.drain(..self.start + part.start);
-        self.buffer
+        self.start += part.start;
+        self
+    }
+}
+
+impl From<Vec<u8>> for Blocks {
+    fn from(buffer: Vec<u8>) -> Blocks {
+        Blocks { _transit: Transit::of(buffer.capacity()), buffer, start: 0 }
     }
 }
 

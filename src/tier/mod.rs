@@ -162,7 +162,7 @@ impl Tier {
     }
 
     /// Returns the result of a read, which is empty after an error.
-    fn bytes_of_read(&self, result: io::Result<Vec<u8>>, is_retry: bool) -> Vec<u8> {
+    fn blocks_of_read(&self, result: io::Result<Blocks>, is_retry: bool) -> Blocks {
         if let Err(error) = &result
             && clock::steady_ms() >= self.next_read_error_ms.load(Relaxed)
         {

@@ -11,7 +11,7 @@ use crossbeam_queue::SegQueue;
 use slab::Slab;
 
 use super::record::Record;
-use super::{Job, PendingRead, Stub, Unreadable, opened};
+use super::{Blocks, Job, PendingRead, Stub, Unreadable, opened};
 use crate::base::clock;
 use crate::base::margin::Margin;
 use crate::base::swarm::{rare_path, threshold};
@@ -119,17 +119,16 @@ struct Run {
 }
 
 struct Inbox {
-    results: SegQueue<(Run, Vec<u8>, Transit)>,
+    results: SegQueue<(Run, Blocks)>,
     is_woken: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Inbox {
     /// Returns whether the reader has been woken already.
-    fn deliver(&self, run: Run, result: io::Result<Vec<u8>>) -> bool {
-        let bytes = opened().bytes_of_read(result, run.is_retry);
-        let transit = Transit::of(bytes.capacity());
-        self.results.push((run, bytes, transit));
+    fn deliver(&self, run: Run, result: io::Result<Blocks>) -> bool {
+        let blocks = opened().blocks_of_read(result, run.is_retry);
+        self.results.push((run, blocks));
         self.is_woken.swap(true, SeqCst)
     }
 }
@@ -151,15 +150,15 @@ impl Read {
         opened().queue.submit(Job::Read(self));
     }
 
-    pub(crate) fn finish(self, result: io::Result<Vec<u8>>) {
+    pub(crate) fn finish(self, result: io::Result<Blocks>) {
         if !self.inbox.deliver(self.run, result) {
             (self.inbox.wake)();
         }
     }
 
     /// Finishes the read on its reader's thread, which needs no wake-up.
-    pub(crate) fn finish_on_shard(self, bytes: Vec<u8>) {
-        self.inbox.deliver(self.run, Ok(bytes));
+    pub(crate) fn finish_on_shard(self, blocks: Blocks) {
+        self.inbox.deliver(self.run, Ok(blocks));
     }
 }
 
@@ -203,8 +202,8 @@ impl<T> Reader<T> {
 
     pub(crate) fn next_done(&mut self) -> Option<(T, Values)> {
         if self.inbox.is_woken.swap(false, SeqCst) {
-            while let Some((run, bytes, _transit)) = self.inbox.results.pop() {
-                self.on_read(&run, &bytes);
+            while let Some((run, blocks)) = self.inbox.results.pop() {
+                self.on_read(&run, blocks.bytes());
             }
         }
         let Fetch { purpose, values, .. } = self.running.remove(self.done.pop_front()?);

@@ -67,9 +67,9 @@ impl Record {
             let _pending = PendingRead::begin();
             let began_us = clock::steady_us();
             std::thread::sleep(tier.faults.delay());
-            let bytes = tier.bytes_of_read(tier.file.read(&self.range()), is_retry);
-            let content = self.content_in(&bytes);
-            tier.stats.count_read(bytes.len(), began_us, content.is_some());
+            let blocks = tier.blocks_of_read(tier.file.read(&self.range()), is_retry);
+            let content = self.content_in(blocks.bytes());
+            tier.stats.count_read(blocks.bytes().len(), began_us, content.is_some());
             out.extend_from_slice(content.unwrap_or_default());
             content.is_some()
         })

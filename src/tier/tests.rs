@@ -37,7 +37,7 @@ impl Disk {
                 Job::Read(read) => {
                     self.reads += 1;
                     let bytes = self.bytes[read.range().start as usize..read.range().end as usize].to_vec();
-                    read.finish(result.map(|()| bytes));
+                    read.finish(result.map(|()| bytes.into()));
                 }
                 Job::Write(write) => {
                     if result.is_ok() && !self.loses_writes {
