@@ -72,10 +72,10 @@ impl Pending {
 }
 
 /// Counts as a read that waits for the disk, until it is dropped.
-pub(crate) struct PendingRead(());
+pub(super) struct PendingRead(());
 
 impl PendingRead {
-    pub(crate) fn begin() -> PendingRead {
+    pub(super) fn begin() -> PendingRead {
         opened().queue.reads.begin(clock::steady_ms());
         PendingRead(())
     }
