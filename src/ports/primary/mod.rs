@@ -13,7 +13,7 @@
 mod relay;
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
@@ -45,9 +45,10 @@ struct Caller {
 }
 
 impl Caller {
-    /// Whether the client has stopped waiting. Its commands must not run then: a pop would lose its element.
-    fn has_left(&self, now: Instant) -> bool {
-        now >= self.arrived + HALF_CLOSED_WAIT && detect_hang_ups(&[self.fd.as_raw_fd()]) == [true]
+    /// Returns the descriptor once its hang-up means that the client has stopped waiting. The client's commands must
+    /// not run then: a pop would lose its element.
+    fn watched_fd(&self, now: Instant) -> Option<RawFd> {
+        (now >= self.arrived + HALF_CLOSED_WAIT).then(|| self.fd.as_raw_fd())
     }
 }
 
@@ -114,7 +115,7 @@ impl PrimaryPort {
 
     /// Passes a client to a shard or starts an attempt, or else lets the client wait.
     fn lead_to_primary(&mut self, io: &mut PortIo, env: &mut Env, caller: Caller) {
-        if env.now >= caller.gives_up || caller.has_left(env.now) {
+        if env.now >= caller.gives_up {
             return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
         }
         // A primary that hands over would close the connection at once. It may also be waiting for a successor for
@@ -140,8 +141,13 @@ impl PrimaryPort {
     }
 
     fn retry_waiting(&mut self, io: &mut PortIo, env: &mut Env) {
-        for caller in std::mem::take(&mut self.waiting) {
-            self.lead_to_primary(io, env, caller);
+        let fds: Vec<RawFd> = self.waiting.iter().map(|caller| caller.watched_fd(env.now).unwrap_or(-1)).collect();
+        for (caller, has_left) in std::mem::take(&mut self.waiting).into_iter().zip(detect_hang_ups(&fds)) {
+            if has_left {
+                self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
+            } else {
+                self.lead_to_primary(io, env, caller);
+            }
         }
     }
 
@@ -202,7 +208,7 @@ impl PrimaryPort {
         self.links.close(io, socket);
         let Some(Attempt { caller, input, .. }) = self.attempts.remove(&socket) else { return };
         self.primary_ip = ip;
-        if caller.has_left(env.now) {
+        if caller.watched_fd(env.now).is_some_and(|fd| detect_hang_ups(&[fd]) == [true]) {
             return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
         }
         net::prepare_tcp(&caller.fd, env.config.keepalive());
