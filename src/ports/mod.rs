@@ -164,6 +164,7 @@ impl Service for Ports {
         let confirmed_ms = self.env.exchange.confirmed_ms();
         let news = self.env.exchange.take_news().unwrap_or_default();
         if let Some(config) = news.config {
+            listeners::configure(io, &self.env.config, &config);
             self.env.config = config;
         }
         if !news.users.is_empty() {

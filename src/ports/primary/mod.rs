@@ -211,7 +211,6 @@ impl PrimaryPort {
         if caller.watched_fd(env.now).is_some_and(|fd| detect_hang_ups(&[fd]) == [true]) {
             return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
         }
-        net::prepare_tcp(&caller.fd, env.config.keepalive());
         self.relays.join(io, env, caller.fd, connection.into_bare(), input);
     }
 

@@ -199,7 +199,6 @@ impl SentinelPort {
             Ok(transport) => transport,
             Err(error) => return tls::log_failure(Some(peer), error),
         };
-        net::prepare_tcp(&fd, env.config.keepalive());
         let socket = io.attach(fd.into());
         self.last_id += 1;
         let mut connection = Connection {

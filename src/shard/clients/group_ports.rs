@@ -14,7 +14,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use super::listeners::Listener;
 use crate::acl::{Change, Denial, User};
 use crate::config::Config;
-use crate::net;
 use crate::observe::group::GroupStatus;
 use crate::runtime::Signal;
 use crate::shard::{Arrival, Env, Shard, ShardIo, Token};
@@ -186,8 +185,6 @@ impl Shard {
         let denials = take(&mut state.denials);
         drop(state);
         for fd in connections {
-            // The ports' listeners do not follow a change of `tcp-keepalive`.
-            net::prepare_tcp(&fd, self.env.config.keepalive());
             self.accept(io, Arrival::accepted(fd, Listener::Primary));
         }
         for (denial, client) in denials {

@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::base::sys;
 use crate::config::Config;
 use crate::net::{self, ListenError, OwnListener};
-use crate::runtime::tokens;
+use crate::runtime::{Io, tokens};
 use crate::shard::ShardIo;
 
 tokens! {
@@ -125,10 +125,13 @@ pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Resul
     open_tcp(config, held, Duration::ZERO)
 }
 
-/// Applies `tcp-keepalive` to a shard's listeners. Their connections inherit it, which saves five system calls each.
-pub(crate) fn configure(io: &ShardIo, config: &Config) {
-    for (_, fd) in io.listeners().filter(|(token, _)| Listener::from(*token) != Listener::Unix) {
-        net::prepare_tcp(&fd, config.keepalive());
+/// Applies a change of `tcp-keepalive` to an executor's TCP listeners. Their connections inherit it, which saves five
+/// system calls each.
+pub(crate) fn configure<M>(io: &Io<M>, old: &Config, new: &Config) {
+    if new.keepalive() != old.keepalive() {
+        for (_, fd) in io.listeners().filter(|(_, fd)| net::endpoints(fd).local.is_some()) {
+            net::prepare_tcp(&fd, new.keepalive());
+        }
     }
 }
 

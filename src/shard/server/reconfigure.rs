@@ -326,7 +326,7 @@ pub(in crate::shard) async fn broadcast_config(core: &Rc<Core<Shard>>, new: Conf
     let for_control = config.clone();
     let taken = ask_control(core, |answer| ControlRequest::Configure { config: for_control, answer });
     on_all(core, move |shard, io| {
-        listeners::configure(io, &config);
+        listeners::configure(io, &shard.env.config, &config);
         shard.set_config(config.clone());
     })
     .await;
