@@ -1,7 +1,8 @@
 //! The target's input in a slot migration: validates commands and batches them by shard.
 //!
 //! Invariants
-//! - Only writes whose keys are all in one imported slot are accepted, and functions if this node has asked for the slots.
+//! - Only writes whose keys are all in one imported slot are accepted, and functions if this node has asked for the
+//!   slots.
 //! - Each shard has at most one batch in flight, so the commands of a slot run in order.
 
 use std::sync::Arc;

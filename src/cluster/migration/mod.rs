@@ -18,8 +18,8 @@
 //!
 //! [`Job`] runs this exchange, [`Feed`] produces the source's output and [`Intake`] validates it on the target. None of
 //! them has sockets or a clock: the driver is `control/cluster/migration`. Redis's `CLUSTER MIGRATION IMPORT`
-//! asks the source to start the same exchange, with `SYNCSLOTS EXPORT` or else `MIGRATESLOTS`. With a Redis node on the other side, the same job runs over Redis's
-//! protocol, which [`redis`] maps to these steps.
+//! asks the source to start the same exchange, with `SYNCSLOTS EXPORT` or else `MIGRATESLOTS`. With a Redis node on the
+//! other side, the same job runs over Redis's protocol, which [`redis`] maps to these steps.
 //!
 //! Failures
 //! - Until the grant, the source has all data and serves it. The job fails on a lost link, silence for `repl-timeout`,

@@ -2,6 +2,7 @@
 //!
 //! Error texts match the server that defines each command.
 
+use super::Job;
 use std::ops::{Range, RangeInclusive};
 
 use crate::commands::options::{int, slot};
@@ -24,8 +25,8 @@ pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &Sl
     parse_moves(args, 2, topology, exporting)
 }
 
-/// Parses `CLUSTER SYNCSLOTS EXPORT name SLOTSRANGE first last [first last ...] NODE id`, with which a Basalt target asks
-/// for slots. Returns the job's name and its slots.
+/// Parses `CLUSTER SYNCSLOTS EXPORT name SLOTSRANGE first last [first last ...] NODE id`, with which a Basalt target
+/// asks for slots. Returns the job's name and its slots.
 pub(crate) fn export(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<(String, Move), Error> {
     let name = parse_name(args.opt(3).unwrap_or_default())?;
     let [wanted] = <[Move; 1]>::try_from(parse_moves(args, 4, topology, exporting)?).map_err(|_| Error::Syntax)?;
@@ -195,6 +196,25 @@ pub(crate) fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> 
         (5, true, _) | (4, _, true) => Ok(args.opt(4)),
         (4 | 5, false, false) => Err(Error::text("ERR unknown argument")),
         _ => Err(Error::arity("cluster|migration")),
+    }
+}
+
+/// The command with which a target asks the source to start a migration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlotRequest {
+    /// `CLUSTER SYNCSLOTS EXPORT`, which names the job.
+    Export,
+    /// `CLUSTER MIGRATESLOTS`. Valkey and earlier releases lack the other command, and a user may have only this one.
+    Fallback,
+}
+
+impl SlotRequest {
+    pub(crate) fn write(self, out: &mut Vec<u8>, job: &Job) {
+        let command: &[&str] = match self {
+            SlotRequest::Export => &["CLUSTER", "SYNCSLOTS", "EXPORT", &job.name],
+            SlotRequest::Fallback => &["CLUSTER", "MIGRATESLOTS"],
+        };
+        write_with_ranges(out, command, &job.slots, &["NODE", &job.target]);
     }
 }
 

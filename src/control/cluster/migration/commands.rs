@@ -5,7 +5,7 @@ use super::Migrations;
 use super::link::Link;
 use super::task::{Export, Import, Side, Task, write_functions};
 use crate::base::random::random_hex;
-use crate::cluster::migration::requests::{self, Move, write_with_ranges};
+use crate::cluster::migration::requests::{self, Move, SlotRequest, write_with_ranges};
 use crate::cluster::migration::{Direction, Input, Job, Protocol, Timeouts, status};
 use crate::commands::options::int;
 use crate::commands::replication::FRAMED_CAPABILITY;
@@ -46,7 +46,7 @@ impl Migrations {
     fn cancel(&mut self, is_selected: impl Fn(&Job) -> bool) -> i64 {
         let (now_ms, mut count) = (self.now_ms(), 0);
         for task in self.tasks.iter_mut().filter(|task| is_selected(&task.job) && task.job.can_be_cancelled()) {
-            if matches!(task.side, Side::Invitation { .. }) {
+            if matches!(task.side, Side::Invitation(_)) {
                 self.withdrawn.retain(|(_, until_ms)| *until_ms > now_ms);
                 self.withdrawn.push((task.job.slots.clone(), now_ms + REJECT_AFTER_CANCEL_MS));
             }
@@ -158,10 +158,9 @@ impl Migrations {
             (job, Link::default(), Side::Import(import))
         } else {
             let (job, mut link) = self.connect_job(io, &env.config, Direction::Import, random_hex(), wanted);
-            let words = ["CLUSTER", "SYNCSLOTS", "EXPORT", &job.name];
-            write_with_ranges(&mut link.unsent, &words, &job.slots, &["NODE", &job.target]);
+            SlotRequest::Export.write(&mut link.unsent, &job);
             self.withdrawn.retain(|(slots, _)| *slots != job.slots);
-            (job, link, Side::Invitation { is_by_valkeys_command: false })
+            (job, link, Side::Invitation(SlotRequest::Export))
         };
         let id = job.id.clone();
         self.add(job, link, side);
@@ -229,7 +228,7 @@ impl Migrations {
         if withdrawn.extract_if(.., |(slots, _)| *slots == wanted.slots).any(|(_, until_ms)| until_ms > now_ms) {
             return Err(Error::text("ERR The import was cancelled on the target"));
         }
-        let has_invited = |task: &Task| matches!(task.side, Side::Invitation { .. }) && task.job.slots == wanted.slots;
+        let has_invited = |task: &Task| matches!(task.side, Side::Invitation(_)) && task.job.slots == wanted.slots;
         let Some(at) = tasks.iter().position(has_invited) else {
             return Ok(self.new_job(config, Direction::Import, name, wanted));
         };

@@ -60,7 +60,7 @@ impl Migrations {
         let copied = |task: &Task| match &task.side {
             Side::Export(export) => export.feed.copied_slots(),
             Side::Copied => task.job.slots.len(),
-            Side::Import(_) | Side::Invitation { .. } => 0,
+            Side::Import(_) | Side::Invitation(_) => 0,
         };
         self.tasks.iter().map(copied).sum()
     }

@@ -7,7 +7,7 @@ use super::framing::Outgoing;
 use super::task::{Side, Task};
 use crate::acl::member::accepts_reply;
 use crate::base::transit::Transit;
-use crate::cluster::migration::requests::write_with_ranges;
+use crate::cluster::migration::requests::SlotRequest;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::frames::ACCEPTED;
@@ -166,7 +166,7 @@ impl Task {
                 match &mut self.side {
                     Side::Import(import) => import.receive(data),
                     Side::Copied => {}
-                    Side::Export(_) | Side::Invitation { .. } => self.read_replies(data, now_ms),
+                    Side::Export(_) | Side::Invitation(_) => self.read_replies(data, now_ms),
                 }
             }
             Event::Ended { .. } | Event::SendFailed { .. } if is_main => self.link.is_lost = true,
@@ -197,17 +197,11 @@ impl Task {
     fn interpret_reply(&mut self, reply: &Reply) -> Option<Input<'static>> {
         let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
         self.link.owed_replies = owed.saturating_sub(1);
-        if let (1, Reply::Error(error), Side::Invitation { is_by_valkeys_command }) = (owed, reply, &mut self.side)
+        if let (1, Reply::Error(error), Side::Invitation(SlotRequest::Export)) = (owed, reply, &self.side)
             && (error.starts_with("ERR syntax") || error.starts_with("NOPERM"))
-            && !std::mem::replace(is_by_valkeys_command, true)
         {
-            // Valkey and earlier releases lack the request, and a user may have only the other command.
-            write_with_ranges(
-                &mut self.link.unsent,
-                &["CLUSTER", "MIGRATESLOTS"],
-                &self.job.slots,
-                &["NODE", &self.job.target],
-            );
+            self.side = Side::Invitation(SlotRequest::Fallback);
+            SlotRequest::Fallback.write(&mut self.link.unsent, &self.job);
             self.link.owed_replies = 1;
             return None;
         }

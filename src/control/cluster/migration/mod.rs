@@ -169,7 +169,7 @@ impl Migrations {
     pub(crate) fn received_bytes(&self) -> usize {
         let received = |task: &Task| match &task.side {
             Side::Import(import) => import.stream.pending_bytes() + import.channels.backlog_bytes(),
-            Side::Export(_) | Side::Invitation { .. } | Side::Copied => 0,
+            Side::Export(_) | Side::Invitation(_) | Side::Copied => 0,
         };
         self.tasks.iter().map(received).sum()
     }

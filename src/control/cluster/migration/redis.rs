@@ -123,7 +123,7 @@ impl Task {
                     stream.feed(data);
                 }
             }
-            Side::Export(_) | Side::Invitation { .. } | Side::Copied => {}
+            Side::Export(_) | Side::Invitation(_) | Side::Copied => {}
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::redis::{Channels, Progress};
 use super::{Switch, send_migration_order};
 use crate::base::transit;
 use crate::cluster;
+use crate::cluster::migration::requests::SlotRequest;
 use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Protocol, Step, Subcommand};
 use crate::config::Config;
 use crate::control::cluster::{ClusterSide, Migrations};
@@ -45,10 +46,7 @@ pub(super) enum Side {
     Export(Box<Export>),
     Import(Box<Import>),
     /// An import whose source node has not connected yet. The task's link carries the request to that node.
-    Invitation {
-        /// Whether the source has refused SYNCSLOTS EXPORT, and has been sent MIGRATESLOTS.
-        is_by_valkeys_command: bool,
-    },
+    Invitation(SlotRequest),
     /// Between groups: the last write has been sent or run.
     Copied,
 }
