@@ -1,7 +1,6 @@
 //! The state of one connected client: its session, unparsed input and pending output.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -173,8 +172,6 @@ pub(crate) struct Identity {
     /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<Box<str>>,
     pub path: Path,
-    /// The ID of the member on that path. Earlier releases relay without it.
-    pub via: Option<NonZeroU64>,
     pub purpose: Purpose,
     /// Whether the client has sent CLIENT MAINT_NOTIFICATIONS ON.
     pub wants_notices: bool,
@@ -435,7 +432,6 @@ impl Client {
             path: Path::Direct,
             was_told_replica: false,
             has_forwarded_write: false,
-            via: None,
             wants_notices: false,
             purpose: Purpose::ThisNode,
             is_member: false,

@@ -1,6 +1,7 @@
 //! What a group's member knows of a client that needs the primary. `shard/failover/` acts on it.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 
 use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS, MAX_SENT_SCRIPTS};
 use crate::acl::member::accepts_reply;
@@ -15,10 +16,28 @@ pub(crate) const UNEXPECTED_REPLY: &str = "an unexpected reply";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Path {
     Direct,
-    /// Through another member's primary port.
-    Relayed,
-    /// Through a former primary, which has checked the client's login itself.
-    Delegated,
+    /// Through the primary port of the member with this ID.
+    Relayed(PackedId),
+    RelayedByRemovedMember,
+    /// Through the primary port of a member that does not announce itself.
+    RelayedByEarlierRelease,
+    /// Through the former primary with this ID, which has checked the client's login itself.
+    Delegated(PackedId),
+}
+
+/// A member's ID without alignment. Padding would push a connection into the allocator's next size class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed)]
+pub(crate) struct PackedId(pub NonZeroU64);
+
+impl Path {
+    /// Returns the ID of the member on the path, if that is known.
+    pub(crate) fn member(self) -> Option<NonZeroU64> {
+        match self {
+            Path::Relayed(member) | Path::Delegated(member) => Some(member.0),
+            Path::Direct | Path::RelayedByRemovedMember | Path::RelayedByEarlierRelease => None,
+        }
+    }
 }
 
 /// Which node a client has come for.

@@ -13,7 +13,7 @@ use crate::net::{self, Endpoints};
 use crate::observe::stats::Counters;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
-use crate::session::upstream::{Path, Purpose};
+use crate::session::upstream::Purpose;
 use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 
 pub(crate) const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -21,7 +21,7 @@ pub(crate) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running 
 
 /// Refuses a new connection or assigns it to a shard. Returns the connection if this shard was chosen to serve it.
 fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
-    let Arrival { fd, ends, listener, via } = arrival;
+    let Arrival { fd, ends, listener, path } = arrival;
     let is_plain = !listeners::uses_tls(listener, &env.config);
     // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
     let target = if listener == Listener::Shard { env.id } else { shard_with_fewest_clients(env) };
@@ -29,7 +29,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
         if !is_refused_by_protected_mode(&env.config, users, &ends)
             && let Some(listener) = reserve::admit(env, listener)
         {
-            return send_to_shard(env, io, 0, Arrival { fd, ends, listener, via });
+            return send_to_shard(env, io, 0, Arrival { fd, ends, listener, path });
         }
         counters.connections_rejected += 1;
         // A TLS client gets the error only through the reserve, which bounds the handshakes.
@@ -45,7 +45,7 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
         net::refuse(fd, PROTECTED_MODE_ERROR_REPLY);
         return None;
     }
-    send_to_shard(env, io, target, Arrival { fd, ends, listener, via })
+    send_to_shard(env, io, target, Arrival { fd, ends, listener, path })
 }
 
 /// Assigns a connection to a shard regardless of `maxclients`. Returns the connection if this shard was chosen.
@@ -114,7 +114,7 @@ impl Shard {
 
     /// Starts serving a connection that is already included in this shard's client count, or enters the reserve.
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
-        let Arrival { fd, ends, listener, via } = arrival;
+        let Arrival { fd, ends, listener, path } = arrival;
         // A client of the primary port must not stay on a member that has lost the role while it was on its way.
         let needs_primary = matches!(listener, Listener::Primary | Listener::Forwarded);
         if needs_primary && !self.failover.is_gateway(&self.env) {
@@ -127,8 +127,7 @@ impl Shard {
         let unix_path = (listener == Listener::Unix).then(|| self.env.config.unixsocket.display().to_string());
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
         let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
-        client.identity.path = if listener == Listener::Forwarded { Path::Relayed } else { Path::Direct };
-        client.identity.via = via;
+        client.identity.path = path;
         let purpose = if needs_primary {
             Purpose::Primary
         } else {

@@ -9,6 +9,7 @@ use crate::commands::{Handler, Server};
 use crate::net::Endpoints;
 use crate::runtime::CONTROL;
 use crate::session::client::{Client, Connection};
+use crate::shard::failover::Failover;
 use crate::shard::server::forwarded_peer;
 use crate::shard::{Arrival, Env, Handover, HandoverPeer, Message, ShardIo};
 
@@ -19,17 +20,17 @@ pub(super) fn is_ready(io: &mut ShardIo, client: &Client) -> bool {
 }
 
 /// Passes a drained connection to the control executor, or returns it if it now belongs to a forwarded client.
-pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) -> Option<Arrival> {
-    let Connection { input, client } = connection;
-    let (pending, mut connection) = client.replica_handover.zip(io.detach(client.socket))?;
+pub(super) fn finish(env: &Env, failover: &Failover, io: &mut ShardIo, connection: Connection) -> Option<Arrival> {
+    let Connection { input, mut client } = connection;
+    let (pending, mut connection) = client.replica_handover.take().zip(io.detach(client.socket))?;
     let (request, capabilities) = *pending;
     let handler = env.commands.lookup(&request.args()).map(|id| env.commands.get(id).handler);
     if let (Some(Handler::Server(Server::ReplConf)), Some(peer)) = (handler, forwarded_peer(&request.args())) {
         // Nothing of the member's session remains: neither its user, nor its input, nor its TLS session.
         let ends = Endpoints { peer: Some(peer), ..client.identity.ends };
         let is_confirmed = input.is_empty() && connection.send_now(b"+OK\r\n");
-        let via = client.identity.via;
-        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: Listener::Forwarded, via });
+        let path = failover.path_through(&client);
+        return is_confirmed.then(|| Arrival { fd: connection.into_bare(), ends, listener: Listener::Forwarded, path });
     }
     let handover = Handover {
         peer: match handler {

@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::net::Endpoints;
 use crate::observe::stats::Counters;
 use crate::runtime::Signal;
+use crate::session::upstream::Path;
 use crate::shard::listeners::Listener;
 use crate::shard::{Arrival, Env, ShardIo, Token};
 
@@ -54,7 +55,9 @@ impl InProcess {
         if state.waiting.len() >= MAX_WAITING {
             return Err(io::Error::other("the first shard does not accept connections"));
         }
-        state.waiting.push((Arrival { fd: other.into(), ends, listener: Listener::InProcess, via: None }, open_node));
+        state
+            .waiting
+            .push((Arrival { fd: other.into(), ends, listener: Listener::InProcess, path: Path::Direct }, open_node));
         drop(state);
         self.signal.raise();
         Ok(own)

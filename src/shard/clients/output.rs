@@ -196,7 +196,7 @@ impl Shard {
                 Some(Disposition::Close) => self.close(io, socket),
                 Some(Disposition::HandOver) => {
                     if let Some(connection) = self.remove_connection(io, socket)
-                        && let Some(forwarded) = handover::finish(&self.env, io, *connection)
+                        && let Some(forwarded) = handover::finish(&self.env, &self.failover, io, *connection)
                     {
                         self.accept(io, forwarded);
                     }

@@ -274,7 +274,7 @@ impl Situation<'_> {
         let window = self.window_of(client);
         let ends_soon = self.needs_other_member(client) && self.now_ms + FORWARDING_MS >= window.end_ms;
         let hand_over_ms = ends_soon.then_some(window.began_ms);
-        let exit_ms = client.identity.via.and_then(|relay| self.view.member(relay)?.exit_ms);
+        let exit_ms = client.identity.path.member().and_then(|relay| self.view.member(relay)?.exit_ms);
         // A later client may come back by the same way, and would be asked again and again.
         let is_due = |event_ms| client.identity.connected_ms <= event_ms && self.now_ms >= event_ms + NOTICE_DELAY_MS;
         hand_over_ms.is_some_and(is_due) || exit_ms.is_some_and(is_due)
@@ -350,7 +350,7 @@ impl Situation<'_> {
     }
 
     fn is_orphan(&self, client: &Client) -> bool {
-        client.identity.path == Path::Delegated && client.identity.via.is_some_and(|member| self.view.is_down(member))
+        matches!(client.identity.path, Path::Delegated(member) if self.view.is_down(member.0))
     }
 
     /// Begins to end a session if the primary has changed again, or if the client has only read and stays here. Until a
@@ -413,7 +413,7 @@ pub(super) fn has_portable_tracking(client: &Client) -> bool {
 
 /// Such a member may end its relay just after a hand-over, and lose the reply to a forwarded command.
 fn is_relayed_by_earlier_release(client: &Client) -> bool {
-    client.identity.path == Path::Relayed && client.identity.via.is_none()
+    client.identity.path == Path::RelayedByEarlierRelease
 }
 
 fn is_between_commands(Connection { input, client }: &Connection) -> bool {

@@ -41,7 +41,7 @@ use crate::config::PrimaryAddress;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::session::upstream::Purpose;
+use crate::session::upstream::{PackedId, Path, Purpose};
 use machine::{Admission, Advance, Check, Demand, Reading, Situation, Standing};
 pub(crate) use view::{MemberView, PrimaryView, Window};
 
@@ -93,14 +93,14 @@ impl Failover {
         self.view.is_down(member)
     }
 
-    /// Returns the member whose address a connection has announced with REPLCONF. A removed member gets an ID that no
-    /// member has.
-    pub(super) fn announced_member(&self, client: &Client) -> Option<NonZeroU64> {
-        let announced = client.identity.capabilities.as_deref()?;
+    /// Returns the path of the client that a member's connection relays, by the address that it has announced.
+    pub(super) fn path_through(&self, relay: &Client) -> Path {
+        let Some(announced) = relay.identity.capabilities.as_deref() else { return Path::RelayedByEarlierRelease };
         let address = PrimaryAddress { host: announced.ip_address.clone(), port: announced.listening_port };
         let member =
             self.view.members.iter().find(|it| PrimaryAddress::of_member(&it.address).as_ref() == Some(&address));
-        Some(member.and_then(|member| NonZeroU64::new(member.id)).unwrap_or(NonZeroU64::MAX))
+        let id = member.and_then(|member| NonZeroU64::new(member.id));
+        id.map(PackedId).map_or(Path::RelayedByRemovedMember, Path::Relayed)
     }
 
     /// Records which node a client has come for. Cluster clients follow redirections instead.

@@ -20,7 +20,7 @@ use crate::net::Endpoints;
 use crate::runtime::SocketId;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input, PauseReason};
-use crate::session::upstream::{Link, Owed, Path, Purpose, Stage};
+use crate::session::upstream::{Link, Owed, PackedId, Path, Purpose, Stage};
 use crate::shard::limits::FORWARDING_MS;
 use crate::shard::simulator::{number_from_env, seeds};
 
@@ -311,8 +311,7 @@ impl World<'_> {
         if !situation(member, self.now_ms).is_gateway() || member.view.is_down(id_of(greeter)) {
             return false;
         }
-        client.identity.path = Path::Delegated;
-        client.identity.via = Some(id_of(greeter));
+        client.identity.path = Path::Delegated(PackedId(id_of(greeter)));
         client.identity.purpose = Purpose::Primary;
         self.wire(index).replies.push_back(None);
         true
@@ -369,7 +368,7 @@ impl World<'_> {
                     upstream.is_watching = kind == Kind::Watch || upstream.is_watching && kind != Kind::Unwatch;
                     upstream.push(&[format!("#{number}").as_bytes()], Owed::Deliver);
                     self.coverage.forwarded += 1;
-                    self.coverage.forwarded_twice += usize::from(client.identity.path == Path::Delegated);
+                    self.coverage.forwarded_twice += usize::from(matches!(client.identity.path, Path::Delegated(_)));
                 }
                 (Route::AfterSession, _) => return client.paused_by.add(PauseReason::SUCCESSOR),
                 (Route::Dismiss, _) => return self.dismiss(client),

@@ -7,7 +7,6 @@
 //! [`mesh`](super) for when each is used.
 
 use std::any::Any;
-use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -19,6 +18,7 @@ use crate::net::{self, Endpoints};
 use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{CONTROL, Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
+use crate::session::upstream::Path;
 use crate::shard::clients::credit::Need;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::ControlRequest;
@@ -222,13 +222,12 @@ pub(crate) struct Arrival {
     pub fd: OwnedFd,
     pub ends: Endpoints,
     pub listener: Listener,
-    /// The member of the group that relays the client.
-    pub via: Option<NonZeroU64>,
+    pub path: Path,
 }
 
 impl Arrival {
     pub(crate) fn accepted(fd: OwnedFd, listener: Listener) -> Arrival {
-        Arrival { ends: net::endpoints(&fd), fd, listener, via: None }
+        Arrival { ends: net::endpoints(&fd), fd, listener, path: Path::Direct }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::resp::{Args, Out, Proto};
 use crate::runtime::Core;
 use crate::session::Routing;
 use crate::session::client::Client;
-use crate::session::upstream::{Path, Purpose};
+use crate::session::upstream::{PackedId, Path, Purpose};
 use crate::shard::clients::reserve::MAX_CLIENTS_ERROR;
 use crate::shard::control::{ControlRequest, GroupRequest};
 use crate::shard::failover::Failover;
@@ -118,8 +118,7 @@ pub(super) fn begin_session(
     client.session.log_in(user.clone());
     client.identity.ends = ends;
     client.identity.is_member = false;
-    client.identity.via = Some(member);
-    client.identity.path = Path::Delegated;
+    client.identity.path = Path::Delegated(PackedId(member));
     // WAIT must cover the client's writes on the former primary.
     client.wrote = true;
     failover.set_purpose(env, client, Purpose::Primary);

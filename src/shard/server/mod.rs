@@ -88,7 +88,7 @@ impl Shard {
                 Ok(())
             });
         }
-        if client.identity.path == Path::Delegated && self.env.commands.get(id).flags.has(Flags::ADMIN) {
+        if matches!(client.identity.path, Path::Delegated(_)) && self.env.commands.get(id).flags.has(Flags::ADMIN) {
             return self.answer(client, id, args, |_, _, _| Err(group::DELEGATED));
         }
         if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
@@ -216,10 +216,7 @@ impl Shard {
             }
             Server::ReplConf if group::is_forward_request(&self.env.config, client, args) => {
                 match group::check_forward_request(&self.env, client, args) {
-                    Ok(()) => {
-                        client.identity.via = self.failover.announced_member(client);
-                        self.clients.hand_over(client, args, Default::default());
-                    }
+                    Ok(()) => self.clients.hand_over(client, args, Default::default()),
                     refused => self.answer(client, id, args, |_, _, _| refused),
                 }
             }
