@@ -1,9 +1,9 @@
-//! How the members of a group log in to each other.
+//! How a node recognises the login of a member of its group. `login.rs` has the sending side.
 //!
 //! A member sends `REPLCONF group-login` before AUTH. That command needs no permission and grants none.
 //!
-//! Earlier releases refuse it, and recognise a member by its spelling of AUTH and PING. Members therefore ignore the
-//! refusal, and both send and accept that spelling.
+//! Earlier releases refuse it, and recognise a member by its spelling of AUTH and PING. Members therefore both send and
+//! accept that spelling.
 //!
 //! With `group-replicate-acl yes`, the `masteruser` and `masterauth` of any member permit the commands of a link,
 //! whatever the users are.
@@ -13,46 +13,11 @@ use subtle::ConstantTimeEq;
 use super::user::PasswordHash;
 use super::{DEFAULT_USER, Request, User, Users};
 use crate::commands::lookup::Commands;
-use crate::config::{Config, PrimaryAddress, TlsUserField};
-use crate::resp::{Args, OwnedArgs, auth_command, write_command};
+use crate::config::{Config, TlsUserField};
+use crate::resp::{Args, OwnedArgs};
 
 pub(crate) const AUTH: &[u8] = b"aUtH";
 pub(crate) const PING: &[u8] = b"pInG";
-
-const LOGIN: [&[u8]; 2] = [b"REPLCONF", b"group-login"];
-
-/// Returns the commands with which a member logs in.
-pub(crate) fn login_commands<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
-    let mut auth = auth_command(user, password);
-    auth[0] = AUTH;
-    [LOGIN.to_vec(), auth]
-}
-
-/// Returns the commands that open a link with `REPLCONF option GROUP words`, and their number. With `own`, the member
-/// first announces that address as a replica does, which every release accepts.
-pub(crate) fn greeting(
-    config: &Config,
-    own: Option<&PrimaryAddress>,
-    option: &str,
-    words: &[&str],
-) -> (Vec<u8>, usize) {
-    let name = config.group.as_ref().map_or("", |group| &group.name);
-    let user = config.masteruser.as_encoded_bytes();
-    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
-    if config.masterauth.is_set() {
-        commands.extend(login_commands((!user.is_empty()).then_some(user), config.masterauth.expose()));
-    }
-    let port = own.map(|own| own.port.to_string());
-    if let Some((own, port)) = own.zip(port.as_ref()) {
-        commands.push(["REPLCONF", "ip-address", &own.host, "listening-port", port].map(str::as_bytes).to_vec());
-    }
-    commands.push(["REPLCONF", option, name].into_iter().chain(words.iter().copied()).map(str::as_bytes).collect());
-    let mut bytes = Vec::new();
-    for command in &commands {
-        write_command(&mut bytes, command.len(), command.iter().copied());
-    }
-    (bytes, commands.len())
-}
 
 /// Returns a digest of a user's passwords and rules. It shows that two members define the user alike.
 pub(crate) fn user_digest(user: &User) -> String {
@@ -62,12 +27,6 @@ pub(crate) fn user_digest(user: &User) -> String {
 /// Returns whether a command says that the next AUTH has a member's login.
 pub(crate) fn begins_login(config: &Config, args: &Args<'_>) -> bool {
     config.group.is_some() && args.len() == 2 && args.is(0, "replconf") && args.is(1, "group-login")
-}
-
-/// Returns whether a link can be opened after the reply `line`. `owed` counts it and the later replies to the
-/// [`greeting`]. Earlier releases refuse its first command, and any other refusal also fails the request at its end.
-pub(crate) fn accepts_reply(line: &str, owed: usize) -> bool {
-    line == "+OK" || owed > 2 && ["-NOAUTH", "-NOPERM", "-ERR syntax"].iter().any(|code| line.starts_with(code))
 }
 
 fn digest(user: &[u8], password: &[u8]) -> String {

@@ -20,6 +20,7 @@ pub(crate) mod file;
 pub mod limits;
 pub(crate) mod list;
 pub(crate) mod log;
+pub(crate) mod login;
 pub(crate) mod member;
 mod rules;
 mod selector;

@@ -4,6 +4,7 @@ use super::input::{chunks, crc64, join, parts, tagged};
 use super::requests::encode;
 use super::store::TABLE;
 use super::{Entry, Seeds};
+use crate::acl::login::Credentials;
 use crate::control::replication::frames::{Decoder, Kind, Reader, Writer};
 use crate::control::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::journal::history::History;
@@ -83,9 +84,9 @@ fn frames() -> Seeds {
 
 fn run_handshake(input: &[u8]) -> Option<()> {
     let (&size, replies) = input.split_first()?;
-    let password = (size & 2 == 0).then(|| b"secret".into());
+    let credentials = (size & 2 == 0).then(|| Credentials { user: Vec::new(), password: b"secret".into() });
     let settings =
-        Settings { timeout_ms: 1000, password, frames: true, framed: true, repairs: true, ..Settings::default() };
+        Settings { timeout_ms: 1000, credentials, frames: true, framed: true, repairs: true, ..Settings::default() };
     let mut link = Link::new("primary".into(), 1, settings, Some(Position { id: ID.into(), offset: 7 }), 0);
     link.repair.set_history(Some(&History::new(ID.into())));
     let mut actions = Vec::new();

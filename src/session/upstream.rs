@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU64;
 
 use super::limits::{MAX_FORWARDED_BYTES, MAX_FORWARDED_COMMANDS, MAX_OPEN_CURSORS, MAX_SENT_SCRIPTS};
-use crate::acl::member::accepts_reply;
+use crate::acl::login::{Login, Progress};
 use crate::base::swarm::threshold;
 use crate::resp::framing::Framer;
 use crate::resp::write_command;
@@ -84,8 +84,7 @@ pub(crate) enum Stage {
     Held,
     Greeting {
         link: Link,
-        /// The number of replies to the greeting that are still to come.
-        replies: usize,
+        login: Login,
     },
     Open(Link),
 }
@@ -150,14 +149,12 @@ impl Upstream {
 
     /// Returns what becomes of the link's next reply. The error is the reason for closing the link and its client.
     pub(crate) fn take_reply(&mut self, reply: &[u8]) -> Result<Owed, String> {
-        if let Stage::Greeting { link, replies } = &mut self.stage {
+        if let Stage::Greeting { link, login } = &mut self.stage {
             let line = reply.trim_ascii_end().escape_ascii().to_string();
-            if !accepts_reply(&line, *replies) {
-                return Err(line);
-            }
-            *replies -= 1;
-            if *replies == 0 {
-                self.stage = Stage::Open(link.clone());
+            match login.on_reply(&line) {
+                Progress::Pending => {}
+                Progress::Accepted => self.stage = Stage::Open(link.clone()),
+                Progress::Refused => return Err(line),
             }
             return Ok(Owed::Discard);
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::acl::member::{accepts_reply, greeting};
+use crate::acl::login::{LinkRequest, Login, Progress, describe_refusal};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::Token;
 use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
@@ -34,10 +34,10 @@ const MIN_PATIENCE_MS: u64 = 1000;
 
 enum Stage {
     Waiting,
-    /// Connecting and logging in. `replies` are still to come.
+    /// Connecting and logging in.
     Greeting {
         socket: SocketId,
-        replies: usize,
+        login: Login,
     },
     Open(SocketId),
 }
@@ -70,8 +70,8 @@ pub(super) struct MemberLinks {
     links: Links,
     outgoing: BTreeMap<String, Outgoing>,
     incoming: HashMap<SocketId, Incoming>,
-    /// The address of each probe, and the number of replies that are still to come.
-    probes: HashMap<SocketId, (String, usize)>,
+    /// The address of each probe, and its login.
+    probes: HashMap<SocketId, (String, Login)>,
     /// The incomplete line of each open socket.
     input: HashMap<SocketId, Vec<u8>>,
     /// The catalog's notes that have arrived in this tick.
@@ -90,21 +90,12 @@ pub(crate) fn member_target(config: &Config, address: PrimaryAddress) -> Target 
     }
 }
 
-/// Connects to a member and greets it. Returns the socket, and the number of replies to expect.
-fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, usize)> {
+/// Connects to a member and greets it.
+fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, Login)> {
     let socket = links.open(io, member_target(config, PrimaryAddress::of_member(address)?));
-    let (greeting, replies) = greeting(config, None, "group-link", &["to", address]);
+    let (login, greeting) = Login::as_member(config, LinkRequest::Group { to: address });
     links.send(io, socket, &greeting);
-    Some((socket, replies))
-}
-
-/// Counts a reply to a greeting, and returns whether it was the last. The error is the reason for the refusal.
-fn count_reply(replies: &mut usize, line: &str) -> Result<bool, String> {
-    if !accepts_reply(line, *replies) {
-        return Err(describe_refusal(line));
-    }
-    *replies = replies.saturating_sub(1);
-    Ok(*replies == 0)
+    Some((socket, login))
 }
 
 impl MemberLinks {
@@ -153,10 +144,10 @@ impl MemberLinks {
                     now_ms >= link.time_ms + patience_ms
                 }
             };
-            if is_due && let Some((socket, replies)) = dial(&mut self.links, io, config, address) {
+            if is_due && let Some((socket, login)) = dial(&mut self.links, io, config, address) {
                 ended.extend(link.socket());
                 self.input.insert(socket, Vec::new());
-                (link.stage, link.time_ms) = (Stage::Greeting { socket, replies }, now_ms);
+                (link.stage, link.time_ms) = (Stage::Greeting { socket, login }, now_ms);
             }
         }
         ended.into_iter().for_each(|socket| self.close(io, socket));
@@ -167,9 +158,9 @@ impl MemberLinks {
     pub(super) fn probe(&mut self, io: &mut ShardIo, config: &Config, addresses: BTreeSet<String>) {
         std::mem::take(&mut self.probes).into_keys().for_each(|socket| self.close(io, socket));
         for address in addresses {
-            if let Some((socket, replies)) = dial(&mut self.links, io, config, &address) {
+            if let Some((socket, login)) = dial(&mut self.links, io, config, &address) {
                 self.input.insert(socket, Vec::new());
-                self.probes.insert(socket, (address, replies));
+                self.probes.insert(socket, (address, login));
             }
         }
     }
@@ -236,7 +227,8 @@ impl MemberLinks {
     pub(super) fn on_event(&mut self, io: &mut ShardIo, machine: &mut Group, event: Event<'_>, now_ms: u64) -> bool {
         let Some((socket, input)) = self.links.receive(io, event) else { return false };
         let result = input.and_then(|data| self.on_received(machine, socket, data, now_ms));
-        if let Some((address, _)) = self.probes.get(&socket).filter(|(_, replies)| *replies == 0 || result.is_err()) {
+        if let Some((address, _)) = self.probes.get(&socket).filter(|(_, login)| !login.is_pending() || result.is_err())
+        {
             machine.on_probed(address, result);
             self.close(io, socket);
             return true;
@@ -273,16 +265,20 @@ impl MemberLinks {
 
     fn on_line(&mut self, machine: &mut Group, socket: SocketId, line: &str, now_ms: u64) -> Result<(), String> {
         if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket))
-            && let Stage::Greeting { replies, .. } = &mut link.stage
+            && let Stage::Greeting { login, .. } = &mut link.stage
         {
-            if count_reply(replies, line)? {
-                (link.stage, link.time_ms) = (Stage::Open(socket), now_ms);
-                machine.on_dialled(address, Ok(()));
+            match login.on_reply(line) {
+                Progress::Pending => {}
+                Progress::Accepted => {
+                    (link.stage, link.time_ms) = (Stage::Open(socket), now_ms);
+                    machine.on_dialled(address, Ok(()));
+                }
+                Progress::Refused => return Err(describe_refusal(line)),
             }
             return Ok(());
         }
-        if let Some((_, replies)) = self.probes.get_mut(&socket) {
-            return count_reply(replies, line).map(drop);
+        if let Some((_, login)) = self.probes.get_mut(&socket) {
+            return if login.on_reply(line) == Progress::Refused { Err(describe_refusal(line)) } else { Ok(()) };
         }
         let Some(message) = Message::decode(line) else {
             warn!("Group: a link is closed, because it has delivered a line that is no message.");
@@ -309,20 +305,5 @@ impl MemberLinks {
         self.incoming.remove(&socket);
         self.probes.remove(&socket);
         self.links.close(io, socket);
-    }
-}
-
-/// Turns the error reply to a greeting into a clause for the operator.
-pub(crate) fn describe_refusal(line: &str) -> String {
-    const MAX_QUOTED_CHARS: usize = 160;
-    let quoted: String = line.trim_start_matches('-').chars().take(MAX_QUOTED_CHARS).collect();
-    if line.contains("Unrecognized REPLCONF option") {
-        "it has no 'group' directive".to_owned()
-    } else if line.starts_with("-DENIED") {
-        "it runs in protected mode; set 'requirepass' and 'masterauth' on all members".to_owned()
-    } else if ["-NOAUTH", "-WRONGPASS", "-NOPERM", "-ERR AUTH"].iter().any(|code| line.starts_with(code)) {
-        format!("it answers '{quoted}'; check 'masteruser' and 'masterauth'")
-    } else {
-        format!("it answers '{quoted}'")
     }
 }

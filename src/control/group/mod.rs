@@ -50,7 +50,7 @@ use catalog::CatalogSide;
 use clients::ClientFeed;
 use data_plane::DataPlane;
 use links::MemberLinks;
-pub(crate) use links::{describe_refusal, member_target};
+pub(crate) use links::member_target;
 use loss_keeper::LossKeeper;
 use ports::PortFeed;
 use state_file::StateFile;

@@ -20,10 +20,9 @@ use tracing::warn;
 
 use super::limits::{HALF_CLOSED_WAIT, MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
 use super::{Env, PortIo, Token};
-use crate::acl::member::{accepts_reply, greeting};
+use crate::acl::login::{LinkRequest, Login, Progress, describe_refusal};
 use crate::base::shrinking::Map;
 use crate::config::PrimaryAddress;
-use crate::control::group::describe_refusal;
 use crate::net::{self, Links, Target};
 use crate::runtime::{Event, SocketId, detect_hang_ups};
 use crate::shard::{
@@ -55,8 +54,7 @@ impl Caller {
 /// A connection to the primary that has not been accepted yet.
 struct Attempt {
     caller: Caller,
-    /// The number of replies to the greeting that are still to come.
-    replies: usize,
+    login: Login,
     input: Vec<u8>,
 }
 
@@ -153,8 +151,8 @@ impl PrimaryPort {
 
     fn dial(&mut self, io: &mut PortIo, env: &Env, address: PrimaryAddress, caller: Caller) {
         let own = PrimaryAddress::of_member(&env.status.address);
-        let (greeting, replies) =
-            greeting(&env.config, own.as_ref(), "group-client", &["from", &caller.peer.to_string()]);
+        let request = LinkRequest::Client { from: &caller.peer.to_string(), own };
+        let (login, greeting) = Login::as_member(&env.config, request);
         let target = Target {
             host: self.primary_ip.map_or(address.host, |ip| ip.to_string()),
             port: address.port,
@@ -165,7 +163,7 @@ impl PrimaryPort {
         };
         let socket = self.links.open(io, target);
         self.links.send(io, socket, &greeting);
-        self.attempts.insert(socket, Attempt { caller, replies, input: Vec::new() });
+        self.attempts.insert(socket, Attempt { caller, login, input: Vec::new() });
     }
 
     pub(super) fn on_event(&mut self, io: &mut PortIo, env: &mut Env, event: Event<'_>) {
@@ -277,7 +275,7 @@ impl Attempt {
     /// `input`, and are for the client. The error is the line that refuses the greeting.
     fn on_received(&mut self, data: &[u8]) -> Result<bool, String> {
         self.input.extend_from_slice(data);
-        while self.replies > 0 {
+        while self.login.is_pending() {
             let end = match self.input.iter().position(|byte| *byte == b'\n') {
                 Some(last) => last + 1,
                 None if self.input.len() > MAX_GREETING_REPLY_BYTES => self.input.len(),
@@ -285,10 +283,9 @@ impl Attempt {
             };
             let line: Vec<u8> = self.input.drain(..end).collect();
             let line = String::from_utf8_lossy(line.trim_ascii_end());
-            if !accepts_reply(&line, self.replies) {
+            if self.login.on_reply(&line) == Progress::Refused {
                 return Err(line.replace(char::is_control, "?"));
             }
-            self.replies -= 1;
         }
         Ok(true)
     }

@@ -11,7 +11,8 @@ use tracing::{debug, warn};
 
 use super::PrimaryView;
 use super::places::parse_cursor;
-use crate::acl::member::{greeting, user_digest};
+use crate::acl::login::{LinkRequest, Login};
+use crate::acl::member::user_digest;
 use crate::base::shrinking::Map;
 use crate::base::transit;
 use crate::config::PrimaryAddress;
@@ -62,7 +63,7 @@ impl ClientLinks {
             if client.session.no_touch { "no-touch" } else { "touch" },
             &view.own_id.to_string(),
         ];
-        let (greeting, replies) = greeting(&env.config, None, "group-session", &session);
+        let (login, greeting) = Login::as_member(&env.config, LinkRequest::Session(session));
         let upstream = client.upstream.as_mut()?;
         let target = Target {
             host,
@@ -76,7 +77,7 @@ impl ClientLinks {
         let socket = self.net.open(io, target);
         self.net.send(io, socket, &greeting);
         self.clients.insert(socket, client.socket);
-        upstream.stage = Stage::Greeting { link: Link { socket, member: member.to_owned() }, replies };
+        upstream.stage = Stage::Greeting { link: Link { socket, member: member.to_owned() }, login };
         Some(())
     }
 

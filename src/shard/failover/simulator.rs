@@ -15,6 +15,7 @@ use std::num::NonZeroU64;
 use super::machine::{Admission, Advance, Check, Demand, Route, Situation, Standing, is_finished};
 use super::places::Place;
 use super::view::{MemberView, PrimaryView, Window};
+use crate::acl::login::Login;
 use crate::keyspace::Rng;
 use crate::net::Endpoints;
 use crate::runtime::SocketId;
@@ -417,7 +418,7 @@ impl World<'_> {
                 let link = self.connect(primary.parse().expect("a number"), 0);
                 self.wire(link).greeter = Some(member);
                 let link = Link { socket: SocketId { index: link as u32, generation: 0 }, member: primary };
-                upstream.stage = Stage::Greeting { link, replies: 1 };
+                upstream.stage = Stage::Greeting { link, login: Login::without_password() };
             }
             (Advance::Exchange { .. }, Some(upstream)) => {
                 let link = upstream.stage.link().expect("a link").socket.index as usize;

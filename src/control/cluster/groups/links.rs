@@ -18,7 +18,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use tracing::warn;
 
-use crate::acl::member::{accepts_reply, greeting};
+use crate::acl::login::{LinkRequest, Login, Progress, describe_refusal};
 use crate::base::clock;
 use crate::base::transit::{self, Transit};
 use crate::cluster::Publication;
@@ -26,7 +26,7 @@ use crate::cluster::groups::{GroupCluster, MAX_GROUPS, Message, SILENCE_MS};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::Token;
 use crate::control::cluster::MAX_BUS_LINKS;
-use crate::control::group::{MAX_BUFFER_BYTES, describe_refusal, member_target};
+use crate::control::group::{MAX_BUFFER_BYTES, member_target};
 use crate::net::{Links, Target};
 use crate::observe::cluster_groups::Traffic;
 use crate::resp::parser::MAX_BULK_BYTES;
@@ -61,8 +61,8 @@ struct Destination {
 #[derive(Default)]
 struct Outgoing {
     socket: Option<SocketId>,
-    /// The replies to the greeting that are still to come, and the output that waits for them.
-    replies: usize,
+    login: Login,
+    /// The output that waits for the end of the login.
     waiting: Vec<u8>,
     dial_at_ms: u64,
     used_ms: u64,
@@ -170,9 +170,11 @@ impl NodeLinks {
             && let Some(node) = PrimaryAddress::of_member(address)
         {
             let socket = self.links.open(io, target(config, node));
-            let (greeting, replies) = greeting(config, None, "cluster-link", &["to", recipient]);
+            let (login, greeting) = Login::as_member(config, LinkRequest::Cluster { to: recipient });
             self.links.send(io, socket, &greeting);
-            (link.socket, link.replies, link.dial_at_ms) = (Some(socket), replies, now_ms + REDIAL_MS);
+            link.socket = Some(socket);
+            link.login = login;
+            link.dial_at_ms = now_ms + REDIAL_MS;
             self.connections.insert(socket, Connection { dialled: Some(to.clone()), ..Connection::default() });
         }
         let Some(socket) = link.socket else { return };
@@ -183,7 +185,7 @@ impl NodeLinks {
         if unsent as u64 > limit || !transit::may_queue(unsent) {
             warn!("Cluster: the link to {address} is closed, because {unsent} bytes are waiting for it.");
             self.close(io, socket);
-        } else if link.replies > 0 {
+        } else if link.login.is_pending() {
             link.waiting.extend_from_slice(bytes);
         } else {
             self.links.send(io, socket, bytes);
@@ -301,11 +303,9 @@ impl Outgoing {
     /// Handles a reply to the greeting, or a confirmation. Returns the output that may be sent now.
     fn on_reply(&mut self, address: &str, line: &str) -> Result<Vec<u8>, String> {
         self.is_silent = false;
-        if self.replies == 0 {
+        if !self.login.is_pending() {
             self.unconfirmed_since_ms = None;
-        } else if accepts_reply(line, self.replies) {
-            self.replies -= 1;
-        } else {
+        } else if self.login.on_reply(line) == Progress::Refused {
             let refusal = match line.contains("Unrecognized REPLCONF option") {
                 true => "it lacks 'cluster-enabled yes' or a 'group' directive".to_owned(),
                 false => describe_refusal(line),
@@ -315,7 +315,7 @@ impl Outgoing {
             }
             return Err(refusal);
         }
-        if self.replies > 0 {
+        if self.login.is_pending() {
             return Ok(Vec::new());
         }
         self.refusal = None;

@@ -4,6 +4,7 @@
 use super::Migrations;
 use super::link::Link;
 use super::task::{Export, Import, Side, Task, write_functions};
+use crate::acl::login::Login;
 use crate::base::random::random_hex;
 use crate::cluster::migration::requests::{self, Move, SlotRequest, write_with_ranges};
 use crate::cluster::migration::{Direction, Input, Job, Protocol, Timeouts, status};
@@ -136,6 +137,7 @@ impl Migrations {
         Job::new(direction, name, slots, nodes, Timeouts::of(config), self.now_ms())
     }
 
+    /// Connects and logs in. The caller must append exactly one request that gets a reply.
     fn connect_job(
         &mut self,
         io: &mut ShardIo,
@@ -145,7 +147,8 @@ impl Migrations {
         wanted: Move,
     ) -> (Job, Link) {
         let Migrations { links, topology, .. } = self;
-        let link = Link::open(links, io, &topology.nodes[usize::from(wanted.peer)], config);
+        let node = &topology.nodes[usize::from(wanted.peer)];
+        let link = Link::connect(links, io, node, config).with_login(Login::as_node(config));
         (self.new_job(config, direction, name, wanted), link)
     }
 

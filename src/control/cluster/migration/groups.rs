@@ -13,7 +13,7 @@
 use super::link::Link;
 use super::task::{Export, Import, Side, Task};
 use super::{GROUP_PURGE_TASK_ID, Migrations, Switch, send_migration_order};
-use crate::acl::member::greeting;
+use crate::acl::login::{LinkRequest, Login};
 use crate::cluster::groups::{CopyOrder, CopyProgress, GroupCluster};
 use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Timeouts};
 use crate::commands::Error;
@@ -87,13 +87,8 @@ impl Migrations {
     fn begin_copy(&mut self, io: &mut ShardIo, env: &Env, side: &mut GroupClusterSide, order: &CopyOrder) {
         let job = self.new_copy(env, side, order, Direction::Export);
         let address = PrimaryAddress::of_member(&order.peer_address).unwrap_or_else(PrimaryAddress::unknown);
-        let link = Link::to_member(
-            &mut self.links,
-            io,
-            address,
-            &env.config,
-            greeting(&env.config, None, "cluster-copy", &["for", &job.name]),
-        );
+        let login = Login::as_member(&env.config, LinkRequest::Copy { transfer: &job.name });
+        let link = Link::dial(&mut self.links, io, address, &env.config).with_login(login);
         // A group's primary always logs its writes.
         self.journal = Switch::On(0);
         let export = Export::new(env, &job);

@@ -5,15 +5,15 @@ use std::time::Duration;
 use super::Migrations;
 use super::framing::Outgoing;
 use super::task::{Side, Task};
-use crate::acl::member::accepts_reply;
+use crate::acl::login::{Login, Progress};
 use crate::base::transit::Transit;
 use crate::cluster::migration::requests::SlotRequest;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::frames::ACCEPTED;
 use crate::net::{Links, Target};
+use crate::resp::Out;
 use crate::resp::reply::{self, Reply};
-use crate::resp::{Out, auth_command, write_command};
 use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
 use crate::slots::Endpoint;
@@ -31,7 +31,7 @@ pub(super) struct Link {
     pub received: Vec<u8>,
     /// The number of bytes that have left `unsent`.
     sent: u64,
-    owed_replies: usize,
+    login: Login,
     /// Set on a source whose target has accepted frames.
     frames: Option<Box<Outgoing>>,
 }
@@ -46,18 +46,7 @@ impl Link {
         Link::dial(links, io, PrimaryAddress { host: node.ip.clone(), port }, config)
     }
 
-    /// Connects to a member of another group. `greeting` has the commands to send, and their number.
-    pub(super) fn to_member(
-        links: &mut Links,
-        io: &mut ShardIo,
-        address: PrimaryAddress,
-        config: &Config,
-        greeting: (Vec<u8>, usize),
-    ) -> Link {
-        Link { unsent: greeting.0, owed_replies: greeting.1, ..Link::dial(links, io, address, config) }
-    }
-
-    fn dial(
+    pub(super) fn dial(
         links: &mut Links,
         io: &mut ShardIo,
         PrimaryAddress { host, port }: PrimaryAddress,
@@ -75,16 +64,9 @@ impl Link {
         Link { socket: Some(links.open(io, target)), is_outgoing: true, ..Link::default() }
     }
 
-    /// Connects and authenticates as a replica would. The caller must append exactly one command that expects a reply.
-    pub(super) fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
-        let mut link = Link { owed_replies: 1, ..Link::connect(links, io, node, config) };
-        if config.masterauth.is_set() {
-            let user = config.masteruser.as_encoded_bytes();
-            let words = auth_command((!user.is_empty()).then_some(user), config.masterauth.expose());
-            write_command(&mut link.unsent, words.len(), words.iter().copied());
-            link.owed_replies += 1;
-        }
-        link
+    /// Makes a new link begin with a login and its commands.
+    pub(super) fn with_login(self, (login, unsent): (Login, Vec<u8>)) -> Link {
+        Link { login, unsent, ..self }
     }
 
     /// Returns the number of bytes written to the link, sent or not.
@@ -195,38 +177,47 @@ impl Task {
     }
 
     fn interpret_reply(&mut self, reply: &Reply) -> Option<Input<'static>> {
-        let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
-        self.link.owed_replies = owed.saturating_sub(1);
-        if let (1, Reply::Error(error), Side::Invitation(SlotRequest::Export)) = (owed, reply, &self.side)
+        let login = &mut self.link.login;
+        match reply {
+            Reply::Error(error) if login.is_pending() => match login.on_reply(&format!("-{error}")) {
+                Progress::Refused => self.on_refusal(error).map(Input::Fail),
+                Progress::Pending | Progress::Accepted => None,
+            },
+            // Any status counts as `+OK`, because a target that accepts frames answers with its own.
+            Reply::Simple(_) if login.is_pending() => {
+                if login.on_reply("+OK") != Progress::Accepted || !matches!(self.side, Side::Export(_)) {
+                    return None;
+                }
+                self.link.frames = (reply.text() == ACCEPTED.strip_prefix('+')).then(Box::default);
+                Some(Input::Established)
+            }
+            Reply::Array(words) if !login.is_pending() => {
+                Some(Input::Received(words.get(2).and_then(|word| Subcommand::parse(word.text()?.as_bytes()))))
+            }
+            _ => Some(Input::Fail(format!("Unexpected reply from {} node", self.job.peer_role()))),
+        }
+    }
+
+    /// Returns why the job fails after a refused login, or `None` if it has sent another request instead.
+    fn on_refusal(&mut self, error: &str) -> Option<String> {
+        let peer = self.job.peer_role();
+        if !self.link.login.awaits_last_reply() {
+            return Some(format!("Failed to AUTH to {peer} node: -{error}"));
+        }
+        if matches!(self.side, Side::Invitation(SlotRequest::Export))
             && (error.starts_with("ERR syntax") || error.starts_with("NOPERM"))
         {
             self.side = Side::Invitation(SlotRequest::Fallback);
             SlotRequest::Fallback.write(&mut self.link.unsent, &self.job);
-            self.link.owed_replies = 1;
             return None;
         }
-        Some(match (owed, reply) {
-            (_, Reply::Error(error)) if accepts_reply(&format!("-{error}"), owed) => return None,
-            (2.., Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),
-            (1, Reply::Error(error)) => {
-                let hint = if error.contains("internal") {
-                    " (to move slots to Redis, send CLUSTER MIGRATION IMPORT to the target)"
-                } else if error.starts_with("ERR unknown subcommand") {
-                    " (atomic slot migration needs Basalt, Valkey 9 or Redis 8.4 on both sides)"
-                } else {
-                    ""
-                };
-                Input::Fail(format!("Received error during handshake to {peer}: -{error}{hint}"))
-            }
-            (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => {
-                self.link.frames = (reply.text() == ACCEPTED.strip_prefix('+')).then(Box::default);
-                Input::Established
-            }
-            (1.., Reply::Simple(_)) => return None,
-            (0, Reply::Array(words)) => {
-                Input::Received(words.get(2).and_then(|word| Subcommand::parse(word.text()?.as_bytes())))
-            }
-            _ => Input::Fail(format!("Unexpected reply from {peer} node")),
-        })
+        let hint = if error.contains("internal") {
+            " (to move slots to Redis, send CLUSTER MIGRATION IMPORT to the target)"
+        } else if error.starts_with("ERR unknown subcommand") {
+            " (atomic slot migration needs Basalt, Valkey 9 or Redis 8.4 on both sides)"
+        } else {
+            ""
+        };
+        Some(format!("Received error during handshake to {peer}: -{error}{hint}"))
     }
 }

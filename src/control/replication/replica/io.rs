@@ -20,6 +20,7 @@ use super::link::{Action, Event, Link, Settings};
 use super::position_state::PositionState;
 use super::stream::Stream;
 use super::sync::Sync;
+use crate::acl::login::Credentials;
 use crate::base::clock;
 use crate::base::swarm::threshold;
 use crate::commands::identity::REPLICA_VERSION;
@@ -577,11 +578,9 @@ impl ReplicaSide {
 }
 
 fn settings(config: &Config) -> Settings {
-    let password = config.masterauth.is_set().then(|| config.masterauth.expose().to_vec());
     Settings {
         timeout_ms: u64::from(config.repl_timeout) * 1000,
-        user: config.masteruser.clone().into_encoded_bytes(),
-        password,
+        credentials: Credentials::of(config),
         listening_port: if config.replica_announce_port > 0 {
             config.replica_announce_port
         } else {

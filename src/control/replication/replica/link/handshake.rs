@@ -4,10 +4,9 @@
 use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
-use crate::acl::member::login_commands;
 use crate::commands::replication::{FRAMED_CAPABILITY, PIECES_CAPABILITY, VERIFY_CAPABILITY};
 use crate::resp::parser::UNAUTHENTICATED_MAX_MULTIBULK;
-use crate::resp::{auth_command, write_command};
+use crate::resp::write_command;
 use crate::snapshot::LOCAL_WRITES;
 
 /// Length of a replication ID.
@@ -75,14 +74,13 @@ impl Link {
             write_command(&mut out, words.len(), words.iter().copied());
             steps.push(step);
         };
-        if let Some(password) = &settings.password {
-            let user = Some(settings.user.as_slice()).filter(|user| !user.is_empty());
+        if let Some(credentials) = &settings.credentials {
             if self.group_member.is_some() {
-                let [login, auth] = login_commands(user, password);
+                let [login, auth] = credentials.member_commands();
                 enqueue(Step::Replconf("group-login"), &login);
                 enqueue(Step::Auth, &auth);
             } else {
-                enqueue(Step::Auth, &auth_command(user, password));
+                enqueue(Step::Auth, &credentials.auth_command());
             }
         }
         let port = settings.listening_port.to_string();

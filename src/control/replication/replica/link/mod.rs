@@ -25,6 +25,7 @@ use std::ops::Range;
 use tracing::{error, info, warn};
 
 use super::payload::{MARK_BYTES, Payload};
+use crate::acl::login::Credentials;
 use crate::acl::member;
 use crate::control::replication::frames::{ACCEPTED, PAUSE_OPTION};
 use crate::observe::replication::LinkState;
@@ -63,9 +64,7 @@ pub(crate) struct Position {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settings {
     pub timeout_ms: u64,
-    /// `masteruser` and `masterauth`.
-    pub user: Vec<u8>,
-    pub password: Option<Vec<u8>>,
+    pub credentials: Option<Credentials>,
     /// The port, and optionally the address, that this node announces to the primary.
     pub listening_port: u16,
     pub announce_ip: String,

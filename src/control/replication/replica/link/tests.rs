@@ -127,8 +127,7 @@ fn position(offset: u64) -> Position {
 fn the_handshake_identifies_the_replica_and_awaits_each_reply() {
     let mut peer = Peer::new(
         Settings {
-            password: Some(b"secret".to_vec()),
-            user: "repl".into(),
+            credentials: Some(Credentials { user: "repl".into(), password: "secret".into() }),
             announce_ip: "10.0.0.9".into(),
             frames: true,
             ..settings()
@@ -284,7 +283,8 @@ fn a_bad_reply_ends_the_attempt() {
     refused("-ERR max number of clients reached\r\n", settings());
     refused("-WRONGPASS no\r\n", settings());
     refused(&"x".repeat(MAX_LINE_BYTES + 1), settings());
-    refused("+PONG\r\n-WRONGPASS no\r\n", Settings { password: Some(b"x".to_vec()), ..settings() });
+    let credentials = Some(Credentials { user: Vec::new(), password: "x".into() });
+    refused("+PONG\r\n-WRONGPASS no\r\n", Settings { credentials, ..settings() });
     for announcement in ["-ERR no\r\n", "+OK\r\n", "$x\r\n", "$EOF:short\r\n", "$-1\r\n"] {
         refused(&format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {ID} 1\r\n{announcement}"), settings());
     }
