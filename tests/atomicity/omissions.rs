@@ -8,7 +8,7 @@ use crate::atomicity::checker::{BUDGET, Op, Verdict, check};
 use crate::atomicity::driver::report;
 use crate::atomicity::model::{Cmd, KEYS, Key, NONE, Out, SLOTS, Values, decode};
 use crate::atomicity::workload::args;
-use crate::common::{Conn, Launch, Server, line_field, shard_of, skip, wait_until};
+use crate::common::{Conn, Launch, Server, is_test_build, line_field, shard_of, skip, wait_until};
 
 const SHARDS: usize = 2;
 /// Counting the bits of this many bytes keeps a shard busy for several round trips.
@@ -84,8 +84,8 @@ impl Schedule {
 
 #[test]
 fn without_catching_up_a_stalled_shard_answers_a_stale_read() {
-    if !cfg!(feature = "omit-rules") || std::env::var_os("BASALT_TEST_SERVER").is_some() {
-        return skip("BASALT_OMIT_SEQUENCING_RULE needs this crate's build with the feature omit-rules");
+    if !cfg!(feature = "omit-rules") || !is_test_build() {
+        return skip("needs the test build with the feature omit-rules");
     }
     let mut intact = Schedule::start("");
     if let Some(history) = (0..ATTEMPTS_WITH_ALL_RULES).find_map(|_| intact.attempt()) {

@@ -47,6 +47,11 @@ use std::time::{Duration, Instant};
 /// Default timeout for a condition. It is generous, because only failing tests wait this long.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Returns whether the server is this crate's build with debug assertions, which alone has the hooks of `base/swarm.rs`.
+pub(crate) fn is_test_build() -> bool {
+    cfg!(debug_assertions) && std::env::var_os("BASALT_TEST_SERVER").is_none()
+}
+
 pub(crate) fn ok() -> Reply {
     Reply::Simple(b"OK".to_vec())
 }

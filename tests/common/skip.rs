@@ -1,7 +1,7 @@
 //! Reports tests that cannot run on this machine. The unit tests in `src/` use this file too.
 //!
 //! Rust's test harness counts a test that returns early as passed, and hides what it printed. These lines bypass that
-//! capture, and `tests/run.sh` lists them in its summary.
+//! capture, and `tests/steps.sh` lists them in its summary, or fails if they are not expected.
 
 use std::io::{self, Write};
 use std::thread;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Conn, Kind, Node, info_number, seed, wait_until};
+use crate::common::{Conn, Kind, Node, info_number, is_test_build, seed, skip, wait_until};
 use crate::persistence::exchange::{assert_same, contents};
 use crate::persistence::wait_loaded;
 use crate::replication::support::{Load, Mix, wait_link_up, wait_synced};
@@ -217,9 +217,11 @@ fn a_rewrite_does_not_need_appendonly() {
 }
 
 #[test]
-#[cfg(debug_assertions)]
 fn unsynced_writes_stay_within_the_headroom() {
     const HEADROOM_BYTES: u64 = 12 << 20;
+    if !is_test_build() {
+        return skip("needs the test build to simulate a shortage");
+    }
     for policy in ["everysec", "no"] {
         let node = Node::start(Kind::Basalt(1), &[("appendonly", "yes"), ("appendfsync", policy)]);
         let (mut conn, value) = (node.conn(), "v".repeat(4000));

@@ -13,7 +13,7 @@ fn start(args: &[&str]) -> Option<(Server, Conn)> {
         conn.ok(&format!("RPUSH {list}{}", format!(" {}", "v".repeat(1000)).repeat(100)));
     }
     if conn.cmd("DEBUG SHORT-MEMORY 0 1").is_error() {
-        skip("only the test build can simulate a shortage");
+        skip("needs the test build to simulate a shortage");
         return None;
     }
     // Housekeeping reads the headroom again.

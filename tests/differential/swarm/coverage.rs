@@ -34,11 +34,6 @@ pub(super) fn rare_paths() -> Vec<String> {
     arguments_of("rare_path").iter().filter_map(|text| text.split('"').next()).map(str::to_owned).collect()
 }
 
-/// Returns whether the server has the marks that `src/` has.
-pub(super) fn is_measured() -> bool {
-    cfg!(debug_assertions) && std::env::var_os("BASALT_TEST_SERVER").is_none()
-}
-
 /// The visits to each rare path. A node logs its count when that doubles, so up to half are missing.
 #[derive(Default)]
 pub(super) struct Coverage(BTreeMap<String, usize>);

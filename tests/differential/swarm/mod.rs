@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::tls::Pki;
-use crate::common::{Rng, amount, seed, skip_part, wait_up_to};
+use crate::common::{Rng, amount, is_test_build, seed, skip_part, wait_up_to};
 use client::Interrupted;
 use compared::References;
 use coverage::Coverage;
@@ -135,8 +135,8 @@ fn every_reply_is_right() {
             seeds.iter().for_each(|seed| part.run(*seed, pki, coverage));
         }
     }
-    if !coverage::is_measured() {
-        return skip_part("rare paths are counted only in the test build");
+    if !is_test_build() {
+        return skip_part("needs the test build to count rare paths");
     }
     coverage.print();
     if seconds >= LONG_SECONDS && names.is_none() && !plan::always_has_tier() {

@@ -6,7 +6,7 @@
 use super::history::History;
 use super::model::{Action, Kind, Object};
 use super::requests::{Layout, Outcome, Session};
-use crate::common::{WAIT_TIMEOUT, skip};
+use crate::common::{WAIT_TIMEOUT, is_test_build, skip};
 use crate::group::support::{Group, Route, TIMEOUT_MS, poll};
 use std::time::Duration;
 
@@ -73,9 +73,9 @@ enum Weakness {
 
 /// Runs a schedule on an intact group, and on a weakened one.
 fn compare(weakness: Weakness, schedule: fn(&mut Run)) {
-    let can_omit = cfg!(feature = "omit-rules") && std::env::var_os("BASALT_TEST_SERVER").is_none();
+    let can_omit = cfg!(feature = "omit-rules") && is_test_build();
     if matches!(weakness, Weakness::Omit(_)) && !can_omit {
-        return skip("BASALT_GROUP_OMIT needs this crate's build with the feature omit-rules");
+        return skip("needs the test build with the feature omit-rules");
     }
 
     let mut intact = Run::start(None);

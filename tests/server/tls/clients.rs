@@ -251,8 +251,8 @@ fn a_client_beyond_maxclients_gets_the_error_after_its_handshake() {
 
 #[test]
 fn a_tls12_client_is_closed_between_commands_before_its_record_limit() {
-    if !cfg!(debug_assertions) || std::env::var_os("BASALT_TEST_SERVER").is_some() {
-        return crate::common::skip("only a test build can lower the limit");
+    if !crate::common::is_test_build() {
+        return crate::common::skip("needs the test build to lower the limit");
     }
     let pki = Pki::new();
     let server =

@@ -12,10 +12,10 @@ mod snapshots;
 mod twins;
 mod waiting;
 
-use super::coverage::{self, Coverage};
+use super::coverage::Coverage;
 use super::nodes::Nodes;
 use super::plan::Plan;
-use crate::common::Rng;
+use crate::common::{Rng, is_test_build};
 use twins::Twins;
 
 /// One visit may be harmless by chance.
@@ -60,7 +60,7 @@ impl Scene {
             nodes.note(format!("{} {plays}", self.name));
             (self.play)(twins, rng);
             let missed = Coverage::of(nodes).rarer_than(MIN_VISITS, self.paths);
-            if plays >= self.min_plays && (missed.is_empty() || !coverage::is_measured()) {
+            if plays >= self.min_plays && (missed.is_empty() || !is_test_build()) {
                 return println!("{plays} plays");
             }
             assert!(plays < MAX_PLAYS, "{plays} plays of {} have hardly reached {missed:?}", self.name);
