@@ -4,6 +4,7 @@ An event yields the moment from which a primary serves again. The runner then wa
 Stopped nodes are restarted after the event, so clients must recover without them.
 """
 
+import itertools
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from group_writers import wait
 from .deployment import Deployment, peers_of
 from .feeder import Feeder
 from .hosts import set_cut
+from .soak import FAILOVERS, PERIOD_SECONDS, Levels, LookAside, fill_cache
 
 # An old primary forwards commands for up to 10 seconds, and clients must also survive the end of that.
 HAND_OVER_SECONDS = 12
@@ -170,6 +172,24 @@ def series(scene: Scene) -> Iterator[float]:
         scene.repair()
 
 
+def soak(scene: Scene) -> Iterator[float]:
+    """No member restarts, because that would hide a leak."""
+    fill_cache(scene.servers, scene.feeder.primary())
+    load = LookAside(scene.servers, scene.feeder)
+    levels = Levels(scene.servers)
+    try:
+        for step in itertools.islice(itertools.cycle([failover, cut_off, sentinel_failover]), FAILOVERS):
+            end = time.monotonic() + PERIOD_SECONDS
+            yield from step(scene)
+            scene.repair()
+            time.sleep(HAND_OVER_SECONDS)
+            levels.measure(scene.feeder.primary(), max(end - time.monotonic(), PERIOD_SECONDS / 4))
+            load.check()
+    finally:
+        load.stop()
+    levels.check()
+
+
 def add_group(scene: Scene) -> Iterator[float]:
     yield scene.move_slot(scene.servers.prepare_group())
 
@@ -228,6 +248,7 @@ EVENTS = {
         is_default=False,
     ),
     "series": Event(series, limit_seconds=60, is_default=False),
+    "soak": Event(soak, "group", limit_seconds=60, needs_timeouts=True, is_default=False),
     "add-group": Event(add_group, "cluster", allowed_errors=RESUBSCRIPTION),
     "remove-group": Event(remove_group, "cluster"),
 }
