@@ -1,6 +1,7 @@
 #!/bin/sh
 # Usage: tests/smoke.sh BINARY [PORT]
 # Checks that a build starts with default settings, and serves redis-benchmark and a replica. It needs redis-tools.
+# It also runs memtier_benchmark if that is on the PATH.
 set -eu
 
 binary=$(realpath "$1")
@@ -31,6 +32,13 @@ await() {
 
 start "$primary"
 start "$replica" --replicaof 127.0.0.1 "$primary"
+if command -v memtier_benchmark >/dev/null; then
+    memtier_benchmark -s 127.0.0.1 -p "$primary" -t 1 -c 20 -n 5000 --ratio 1:1 --hide-histogram 2>/dev/null | grep ^Totals
+    await "$primary" cmdstat_set:calls=50000 INFO commandstats
+else
+    echo "partly skipped: smoke: memtier_benchmark is not on the PATH"
+fi
 redis-benchmark -p "$primary" -n 100000 -P 10 --csv INCR count
 await "$replica" 100000 GET count
+await "$replica" "$(redis-cli -p "$primary" DBSIZE)" DBSIZE
 echo "tests/smoke.sh: passed"

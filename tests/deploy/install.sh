@@ -7,7 +7,7 @@
 #   archive   deploy/release.sh
 #   deb       deploy/debian/build.sh, and then package.sh. Needs root, cargo-deb, debootstrap and systemd-nspawn.
 #
-# Needs redis-cli. PROFILE is the cargo profile, by default release. CARGO_TARGET_DIR keeps the builds for another run.
+# Needs redis-tools. PROFILE is the cargo profile, by default release. CARGO_TARGET_DIR keeps the builds for another run.
 # DEBIAN_MIRROR is the mirror for debootstrap, and TREE is the absolute path of an existing tree for package.sh.
 set -Eeuo pipefail
 trap 'echo "FAILED, line $LINENO: $BASH_COMMAND" >&2' ERR
@@ -15,6 +15,7 @@ trap 'echo "FAILED, line $LINENO: $BASH_COMMAND" >&2' ERR
 MAX_PACKAGE_BYTES=$((10 << 20))
 
 profile=${PROFILE:-release}
+smoke=$(realpath "$(dirname "$0")/../smoke.sh")
 work=$(mktemp -d)
 node=
 trap '[ -z "$node" ] || kill "$node"; rm -rf --one-file-system "$work"' EXIT
@@ -45,7 +46,7 @@ stop() {
     node=
 }
 
-# The binary $1 names the commit, runs a script, and keeps its key across a restart.
+# The binary $1 names the commit, runs a script, keeps its key across a restart, and serves a load with a replica.
 serves() {
     [[ $("$1" --version) == *" sha=${commit:0:8}:0 "* ]]
     data=$(mktemp -d -p "$work")
@@ -55,6 +56,7 @@ serves() {
     start "$1"
     [ "$(cli get key)" = value ]
     stop
+    "$smoke" "$1"
     echo "serves: $1"
 }
 
