@@ -7,14 +7,25 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-target=aarch64-unknown-linux-gnu
-CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cargo build --target $target
+logs=${CARGO_TARGET_DIR:-target}/aarch64-test-logs
+. tests/steps.sh
 
-server=$(realpath "${CARGO_TARGET_DIR:-target}/$target/debug")/basalt-in-qemu
-cat >"$server" <<'END'
+target=aarch64-unknown-linux-gnu
+export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+# shellcheck disable=SC2086 # a list of options
+live step build cargo build $profile --target $target
+
+if has_passed build; then
+    export BASALT_TEST_SERVER
+    BASALT_TEST_SERVER=$(realpath "${CARGO_TARGET_DIR:-target}/$target/debug")/basalt-in-qemu
+    cat >"$BASALT_TEST_SERVER" <<'END'
 #!/bin/sh
 exec qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu "${0%/*}/basalt" "$@"
 END
-chmod +x "$server"
-[ $# -gt 0 ] || set -- differential::
-BASALT_TEST_SERVER=$server exec cargo test --test suites "$@"
+    chmod +x "$BASALT_TEST_SERVER"
+    [ $# -gt 0 ] || set -- differential::
+    live step suites cargo_test --test suites "$@"
+fi
+
+print_summary
+finish

@@ -14,10 +14,14 @@ set -eu
 cd "$(dirname "$0")/.."
 : "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"
 
-status=0
-cargo test --test suites -- --ignored peers:: "$@" || status=1
+logs=${CARGO_TARGET_DIR:-target}/peers-test-logs
+. tests/steps.sh
+
+live step suites cargo_test --test suites -- --ignored peers:: "$@"
 if [ $# -eq 0 ]; then
-    tests/clients/run.sh "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" --routes cluster \
-        --events transfer,series --clients redis-py,glide-py,redis-cli,memtier --directive 'group-timeout 3000' || status=1
+    live step clients tests/clients/run.sh "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" \
+        --routes cluster --events transfer,series --clients redis-py,glide-py,redis-cli,memtier --directive 'group-timeout 3000'
 fi
-exit "$status"
+
+print_summary
+finish

@@ -2,7 +2,7 @@
 # shellcheck disable=SC2086 # options and test names are lists of words
 # shellcheck disable=SC2030,SC2031 # subshells limit a setting to one step
 #
-# Sourced by tests/run.sh and tests/deep.sh: their common build settings, logged steps, and the summary. The caller sets
+# Sourced by the scripts that run tests: their common build settings, logged steps, and the summary. The caller sets
 # `logs` to a folder, which is emptied.
 #
 # Steps run side by side as a pipeline that carries no data, because jobs started with & would ignore Ctrl-C.
@@ -30,6 +30,9 @@ fi
 # A test runs several processes, but often waits. With more tests at once, servers on two CPUs miss their deadlines.
 # shellcheck disable=SC2034 # for the callers
 suite_threads=3
+
+# The start of the lines of tests/common/skip.rs, which scripts print too.
+skip_pattern='(partly )?skipped: [^ ]+: '
 
 is_live=
 priority=
@@ -106,12 +109,12 @@ print_summary() {
     sort -n -k 2 "$logs/times"
     echo
     echo "==== summary, after $(($(date +%s) - start)) s"
-    awk '
+    awk -v skip="$skip_pattern" '
         FNR == 1 { depth = split(FILENAME, path, "/"); suite = step = path[depth - 1] }
         /^ +Running / && step == "selected" { suite = $2 == "unittests" ? $3 : $2 }
         /^ +Doc-tests / { suite = "doc-tests" }
-        # The lines of tests/common/skip.rs. One may follow the unfinished line of a test, and a test may write several.
-        match($0, /(partly )?skipped: [^ ]+: /) {
+        # A skip may follow the unfinished line of a test, and a test may write several.
+        match($0, skip) {
             key = substr($0, RSTART, RLENGTH)
             if (!seen[suite, key]++) {
                 skips = skips "\n  " suite ": " substr($0, RSTART)
@@ -136,8 +139,19 @@ print_summary() {
     ' "$logs"/*/output
 }
 
-# Prints the verdict, and exits with status 1 if a step has failed.
+# Prints the skips that contain none of the texts in BASALT_EXPECTED_SKIPS, which are separated by "|".
+unexpected_skips() {
+    echo "$BASALT_EXPECTED_SKIPS" | tr '|' '\n' | sed '/^$/d' >"$logs/expected-skips"
+    grep -ahoE "$skip_pattern.*" "$logs"/*/output | sort -u | grep -vFf "$logs/expected-skips"
+}
+
+# Prints the verdict, and exits with status 1 if a step has failed. If BASALT_EXPECTED_SKIPS is set, even to nothing,
+# any other skip is a failure too.
 finish() {
+    if [ -n "${BASALT_EXPECTED_SKIPS+set}" ] && skips=$(unexpected_skips); then
+        printf '==== skips that BASALT_EXPECTED_SKIPS does not allow\n%s\n' "$skips"
+        echo unexpected-skips >>"$logs/failed"
+    fi
     # A pipeline hides the failure of a step, for example on a full disk.
     for folder in "$logs"/*/; do
         grep -q "^$(basename "$folder") " "$logs/times" || basename "$folder" >>"$logs/failed"

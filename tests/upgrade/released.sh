@@ -13,31 +13,46 @@ elif [ $# -eq 0 ]; then
     set -- "$first" 7163354 a1d9f20c c95e8329 0c6492a9
 fi
 
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+logs=$target/released-test-logs
+. tests/steps.sh
+
+# build COMMIT BINARY: the commits share their dependencies.
+# shellcheck disable=SC2317 # a step calls it
+build() (
+    tree=$target/released/tree
+    rm -rf "$tree" && mkdir -p "$tree" &&
+        # New modification times keep cargo from taking the previous commit's build as current.
+        git archive "$1" | tar -x --touch -C "$tree" &&
+        cargo build --locked --manifest-path "$tree/Cargo.toml" --target-dir "$target/released/target" \
+            --config profile.dev.package.basalt.debug=false &&
+        cp "$target/released/target/debug/basalt" "$2"
+)
+
 run_suite() {
-    BASALT_RELEASED=$binary cargo test --test suites -- upgrade:: --include-ignored "$@"
+    live step "$commit.suite" cargo_test --test suites -- upgrade:: --include-ignored "$@"
 }
 
+given=${BASALT_RELEASED:-}
 for commit; do
-    binary=${BASALT_RELEASED:-}
-    if [ -z "$binary" ]; then
-        tree=$PWD/target/released-$commit
-        mkdir -p "$tree"
-        git archive "$commit" | tar -x -C "$tree"
-        cargo build --locked --manifest-path "$tree/Cargo.toml" --target-dir "$tree/target"
-        binary=$tree/target/debug/basalt
-    fi
+    export BASALT_RELEASED="${given:-$target/released/$commit}"
+    [ -n "$given" ] || [ -e "$BASALT_RELEASED" ] || live step "$commit.build" build "$commit" "$BASALT_RELEASED"
+    has_passed "$commit.build" || continue
     case $commit in
     # The first release has no groups.
-    "$first"*) run_suite --skip a_group_is_shared --skip rolling --skip catalog:: ;;
-    *)
-        case $commit in
-        # The second release has neither shared users nor clusters of groups.
-        7163354*) run_suite --skip rolling --skip catalog:: ;;
-        # The third shares no users between groups.
-        a1d9f20c*) run_suite --skip both_ways_in_a_cluster ;;
-        *) run_suite ;;
-        esac
-        tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/debug/basalt" restart --released "$binary" --megabytes 20
+    "$first"*)
+        run_suite --skip a_group_is_shared --skip rolling --skip catalog::
+        continue
         ;;
+    # The second release has neither shared users nor clusters of groups.
+    7163354*) run_suite --skip rolling --skip catalog:: ;;
+    # The third shares no users between groups.
+    a1d9f20c*) run_suite --skip both_ways_in_a_cluster ;;
+    *) run_suite ;;
     esac
+    live step "$commit.restart" tests/group/test_under_load.py "${BASALT_TEST_SERVER:-$target/debug/basalt}" restart \
+        --released "$BASALT_RELEASED" --megabytes 20
 done
+
+print_summary
+finish
