@@ -11,7 +11,8 @@ Builds the named parts, by default all three:
   deb       the Debian package; needs cargo-deb
   image     both container images, and a file for `docker load`; needs Docker
 
-  --tag TAG           Fail unless TAG is "v" plus the version, and the checkout is at TAG without changes.
+  --tag TAG           Fail unless TAG is "v" plus the version, the checkout is at TAG without changes,
+                      and the compiler is the one that Cargo.toml pins.
   --binary FILE       Use this binary instead of compiling one.
   --output DIRECTORY  Write the files and their checksums there. The default is target/artifacts.
 END
@@ -37,10 +38,18 @@ check_tag() {
     [ "$BASALT_COMMIT" = "$head" ] || fail "the checkout has changes: see 'git status'"
 }
 
+check_compiler() {
+    local pinned
+    pinned=$(sed -n 's/^rust = "\(.*\)"/\1/p' Cargo.toml)
+    [[ $(rustc --version) == "rustc $pinned "* ]] ||
+        fail "a release needs Rust $pinned, not $(rustc --version): set RUSTUP_TOOLCHAIN=$pinned"
+}
+
 check_tools() {
     if wants archive || wants deb; then
         need cargo "install Rust"
         [ -n "$binary" ] || need cc "install a C compiler"
+        [ -n "$binary" ] || [ -z "$tag" ] || check_compiler
     fi
     if wants deb; then
         cargo deb --version >/dev/null 2>&1 || fail "cargo-deb is missing: run 'cargo install --locked cargo-deb'"

@@ -7,6 +7,8 @@ on:
   schedule:
     - cron: "17 2 * * 0"
   workflow_dispatch:
+  # For a tag.
+  workflow_call:
 
 permissions:
   contents: read
@@ -20,7 +22,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - run: .ci/run
+      - uses: ./.github/actions/test
+        with:
+          run: .ci/run
 
   release:
     runs-on: ubuntu-24.04
@@ -75,8 +79,44 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/rust
       - run: rustup target add aarch64-unknown-linux-gnu
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user redis-server
-      - run: tests/aarch64.sh
+      - uses: ./.github/actions/test
+        with:
+          packages: gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          run: tests/aarch64.sh
+          expected-skips: needs the test build
+
+  peers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - uses: mamba-org/setup-micromamba@v2
+      - run: |
+          micromamba create -y -p "$RUNNER_TEMP/redis" -c conda-forge redis-server=8.8
+          micromamba create -y -p "$RUNNER_TEMP/valkey" -c conda-forge valkey-server=9.1
+          echo "REDIS8_SERVER=$RUNNER_TEMP/redis/bin/redis-server" >>"$GITHUB_ENV"
+          echo "VALKEY_SERVER=$RUNNER_TEMP/valkey/bin/valkey-server" >>"$GITHUB_ENV"
+      - uses: ./.github/actions/test
+        with:
+          run: tests/peers.sh
+          # Neither Ubuntu nor conda-forge has the two modules or memtier_benchmark.
+          expected-skips: does not name the module's file|memtier_benchmark is not on the PATH
+
+  released:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - uses: ./.github/actions/test
+        with:
+          run: tests/upgrade/released.sh
 
   audit:
     runs-on: ubuntu-24.04
@@ -90,7 +130,7 @@ jobs:
       - run: cargo audit
 
   long-checks:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     outputs:
@@ -115,15 +155,17 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server redis-sentinel libfaketime
+      - run: sudo apt-get update
       - if: matrix.check == 'kernels'
-        run: sudo apt-get install -y --no-install-recommends qemu-system-x86 busybox-static && sudo chmod a+r /boot/vmlinuz-*
-      - if: matrix.check == 'libraries'
-        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        run: sudo apt-get install -y --no-install-recommends qemu-system-x86 busybox-static
       - if: matrix.check == 'alerts'
         run: sudo apt-get install -y --no-install-recommends prometheus
       - if: matrix.check == 'fuzz'
         run: sudo apt-get install -y --no-install-recommends llvm && cargo install --locked cargo-fuzz
       - if: matrix.check == 'miri'
         run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
-      - run: tests/long.sh ${{ matrix.check }}
+      - uses: ./.github/actions/test
+        with:
+          run: tests/long.sh ${{ matrix.check }}
+          # Some steps test the release build, or choose the epoll driver.
+          expected-skips: needs the test build|the node has no io_uring|memtier_benchmark is not on the PATH

@@ -8,13 +8,16 @@ permissions:
   contents: read
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   build:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # The binary needs at most this image's glibc, which the container images also have.
-    container: rust:1-bookworm
+    container: rust:1.95.0-bookworm
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
@@ -22,14 +25,38 @@ jobs:
           persist-credentials: false
       # The checkout belongs to the runner's user, not to the container's.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update && apt-get install -y --no-install-recommends dpkg-dev redis-tools
+      - run: apt-get update && apt-get install -y --no-install-recommends dpkg-dev
       - run: cargo install --locked cargo-deb
       - run: deploy/release.sh --tag "$GITHUB_REF_NAME" archive deb
-      - run: tar -xf target/artifacts/*.tar.gz -C target && tests/smoke.sh target/basalt-*/basalt
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
           path: target/artifacts
+
+  # Outside the container, whose profile forbids io_uring and namespaces.
+  suites:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-${{ matrix.runner }}
+          path: ${{ runner.temp }}
+      # Some tests run the server as another user.
+      - run: sudo tar -xf "$RUNNER_TEMP"/basalt-*.tar.gz -C /opt
+      - uses: ./.github/actions/test
+        with:
+          run: tests/shipped.sh /opt/basalt-*/basalt
+          expected-skips: memtier_benchmark is not on the PATH
 
   image:
     needs: build
@@ -54,7 +81,7 @@ jobs:
           path: target/artifacts
 
   draft:
-    needs: image
+    needs: [ci, suites, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -7,6 +7,7 @@ mod layers;
 mod limits;
 mod links;
 mod profiles;
+mod release;
 mod rust_version;
 mod shared_state;
 mod version;
