@@ -62,6 +62,10 @@ impl ObservedKeys<'_> {
     /// has already sent the tracking invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
         self.run_hooks(io, &checkout.changes, |keys, key, _| keys.tracking.restore_readers(keys.env, checkout, key));
+        // Eviction may have emptied the tracking table, and so ended the recording, while the keys were away.
+        if self.tracking.watches_keys() {
+            self.data.keyspace.changes.set_recording(true);
+        }
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.

@@ -121,8 +121,7 @@ impl Shard {
             ..*gates
         };
         assert_eq!(*gates, expected, "a gate is stale");
-        // The tracking table may hold reads that need no invalidation, such as those of a rejected command.
-        let needs_records = tracking.table().is_empty() && has_key_change_hooks(env, transactions, tracking);
+        let needs_records = has_key_change_hooks(env, transactions, tracking);
         assert!(self.data.keyspace().changes.is_recording() || !needs_records, "a key-change hook gets no records");
     }
 }
