@@ -1,6 +1,6 @@
 # The services that the topologies extend. Not started by itself.
 x-container: &container
-  image: basalt:0.5.0
+  image: basalt:0.6.0
   pull_policy: never
   restart: unless-stopped
   # Each container's limits, such as 1.5 and 2g. 0 means none.

@@ -99,7 +99,7 @@ spec:
             matchLabels: {app: basalt-cluster}
       containers:
         - name: basalt
-          image: "basalt:0.5.0"
+          image: "basalt:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -180,7 +180,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: create
-          image: "basalt:0.5.0"
+          image: "basalt:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -74,7 +74,7 @@ spec:
             matchLabels: {app: basalt}
       containers:
         - name: basalt
-          image: basalt:0.5.0
+          image: basalt:0.6.0
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -200,7 +200,7 @@ spec:
             matchLabels: {app: basalt-sentinel}
       containers:
         - name: basalt
-          image: basalt:0.5.0
+          image: basalt:0.6.0
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

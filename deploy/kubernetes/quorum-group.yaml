@@ -105,7 +105,7 @@ spec:
             matchLabels: {app: basalt-group}
       containers:
         - name: basalt
-          image: "basalt:0.5.0"
+          image: "basalt:0.6.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

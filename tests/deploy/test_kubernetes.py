@@ -30,7 +30,7 @@ from kube import run, wait
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 CHART = str(DEPLOY / "helm/basalt")
-IMAGE = "basalt:0.5.0"
+IMAGE = "basalt:0.6.0"
 # Below the shipped values, so that all pods fit on one machine.
 REQUESTS = {"cpu": "10m", "memory": "64Mi"}
 # Longer than minReadySeconds, and shorter than the liveness probe's patience.
