@@ -9,7 +9,7 @@ use std::process::Command;
 
 use libc::{SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV, SIGSYS, SIGTRAP};
 
-use crate::common::server::TempDir;
+use crate::common::server::{TempDir, basalt_binary};
 use crate::common::{Conn, Launch, Server, free_port, info_field, info_number, proc, skip, wait_until};
 
 /// The subcommands of DEBUG, with their signal and the cause in their report.
@@ -212,7 +212,8 @@ fn a_node_that_hangs_in_its_first_log_line_reports_to_standard_error() {
         let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
         let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
         let is_handled = u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << (SIGSYS - 1)) != 0;
-        is_handled && status.contains("basalt") && status.contains("(sleeping)")
+        let program = fs::read_link(format!("/proc/{}/exe", server.pid())).ok();
+        is_handled && program == fs::canonicalize(basalt_binary()).ok() && status.contains("(sleeping)")
     });
     server.signal(SIGSYS);
     assert_eq!(server.wait_for_end().signal(), Some(SIGSYS));
