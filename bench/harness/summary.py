@@ -121,7 +121,7 @@ def cpu(column: str, *peers: str) -> Figure:
 
 POGOCACHE = rate("rate ratio to pogocache"), cpu("CPU ratio to pogocache")
 KEY_MEMORY = (
-    Figure("overhead of a string", "Basalt", peers=PEERS, rows="string"),
+    Figure("overhead per string key", "Basalt", peers=PEERS, rows="string"),
     Figure("size of a small hash", "Basalt", peers=PEERS, rows="hash"),
 )
 BALANCER = (rate("rate: default / better fixed count"),)
@@ -136,7 +136,7 @@ PIPELINED_GROUP = (
 CLUSTER_GROWTH = (
     Figure("time", "seconds", peers=("Valkey: seconds",)),
     cpu("CPU seconds", "Valkey: CPU seconds"),
-    Figure("wait", "longest wait, ms", peers=("Valkey: longest wait, ms",)),
+    Figure("longest client wait", "longest wait, ms", peers=("Valkey: longest wait, ms",)),
 )
 TIER_READS = rate("rate ratio to extstore"), cpu("CPU µs", "extstore: CPU µs")
 TIER_LATENCY = (replace(P99, column="p99: loaded / idle node"),)
@@ -161,17 +161,17 @@ TOPICS = (
     Topic("Synced SET on a slow disk", "always", rows="2 ms"),
     Topic("A light client beside heavy ones", "latency", (replace(P99, column="p99 ratio to Redis"),)),
     Topic("Memory per key", "memory", KEY_MEMORY, is_in_headline=True),
-    Topic("Pipelines from a cheap generator", "second-cpu"),
+    Topic("Pipelines, with a load generator that needs little CPU", "second-cpu"),
     Topic("Two shards, against one shard", "second-cpu", (rate("rate: two shards / one"),), is_in_headline=True),
     Topic("Two shards, against two Basalt processes", "second-cpu", (rate("rate: two shards / two processes"),)),
-    Topic("The balancer, against the better fixed shard count", "second-cpu", BALANCER),
+    Topic("The automatic shard count, against the better fixed one", "second-cpu", BALANCER),
     Topic("Two shards, against peers with two I/O threads", "two-threads"),
     Topic("SET with a replica", "replica"),
     Topic("A replica applies a backlog", "apply", (RATE, rate("two shards: rate ratio"))),
     Topic("Compressed replication", "slow-link", SLOW_LINK),
     Topic("Full sync, and return from a partition", "catch-up", (Figure("time", "Basalt", peers=PEERS),)),
     Topic("SET in a group, 50 clients, against `WAIT`", "quorum", rows="group, .*peak", is_in_headline=True),
-    Topic("SET in a group, one client or 1 ms of delay", "quorum", rows="one client|delay", is_in_headline=True),
+    Topic("SET in a group, one client or 1 ms of network delay", "quorum", rows="one client|delay", is_in_headline=True),
     Topic("Pipelined SET in a group, against Redis with `WAIT`", "groups", PIPELINED_GROUP),
     Topic("Resharding, against Valkey", "cluster-growth", CLUSTER_GROWTH),
     Topic("Small SET into a full cache", "evicting", (CPU, cpu("two shards: CPU ratio"))),
