@@ -58,7 +58,12 @@ class Connection:
             return None
         if kind == "*":
             return [self.read() for _ in range(int(text))]
-        return self.file.read(int(text) + 2)[:-2].decode() if kind == "$" else text
+        if kind != "$":
+            return text
+        data = self.file.read(int(text) + 2)
+        if len(data) < int(text) + 2:
+            raise ConnectionError("closed within a reply")
+        return data[:-2].decode()
 
     def info(self, section: str) -> dict[str, str]:
         return dict(line.split(":", 1) for line in self.call("INFO", section).splitlines() if ":" in line)

@@ -16,7 +16,7 @@ from group_writers import wait
 from .deployment import Deployment, peers_of
 from .feeder import Feeder
 from .hosts import set_cut
-from .soak import FAILOVERS, PERIOD_SECONDS, Levels, LookAside, fill_cache
+from .soak import FAILOVERS, MAX_GROWTH, PERIOD_SECONDS, Levels, LookAside
 
 # An old primary forwards commands for up to 10 seconds, and clients must also survive the end of that.
 HAND_OVER_SECONDS = 12
@@ -174,19 +174,26 @@ def series(scene: Scene) -> Iterator[float]:
 
 def soak(scene: Scene) -> Iterator[float]:
     """No member restarts, because that would hide a leak."""
-    fill_cache(scene.servers, scene.feeder.primary())
     load = LookAside(scene.servers, scene.feeder)
     levels = Levels(scene.servers)
-    try:
-        for step in itertools.islice(itertools.cycle([failover, cut_off, sentinel_failover]), FAILOVERS):
+    steps = itertools.cycle([failover, cut_off, sentinel_failover])
+
+    def run(periods: int) -> Iterator[float]:
+        load.start()
+        for step in itertools.islice(steps, periods):
             end = time.monotonic() + PERIOD_SECONDS
             yield from step(scene)
             scene.repair()
             time.sleep(HAND_OVER_SECONDS)
             levels.measure(scene.feeder.primary(), max(end - time.monotonic(), PERIOD_SECONDS / 4))
             load.check()
-    finally:
-        load.stop()
+
+    warm_up = FAILOVERS // 3
+    yield from run(warm_up)
+    empty_mib = load.measure_empty()
+    yield from run(FAILOVERS - warm_up)
+    print(f"{load.checked} values were checked")
+    assert load.measure_empty() <= MAX_GROWTH * empty_mib, "memory leaks"
     levels.check()
 
 
