@@ -24,7 +24,7 @@ exec qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu "${0%/*}/basalt" "$
 END
     chmod +x "$BASALT_TEST_SERVER"
     [ $# -gt 0 ] || set -- differential::
-    live step suites cargo_test --test suites "$@"
+    test_step suites cargo_test --test suites "$@"
 fi
 
 print_summary

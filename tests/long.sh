@@ -39,7 +39,6 @@ leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::el
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 release=${BASALT_RELEASE_BUILD:-$target/release/basalt}
 host=$(rustc -vV | sed -n 's/^host: //p')
-PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$SRANDOM}
 cargo_test=()
 # The step of the current check that is to run, or empty for all. With `is_listing`, steps only print their names.
 wanted=
@@ -70,10 +69,7 @@ run() {
         has_passed release-build || return 0
     fi
     echo "==== $name: $*"
-    live step "$name" "$@"
-    if grep -q '^test result: ok\. 0 passed' "$logs/$name/output"; then
-        echo "$name(no-test-matches)" >>"$logs/failed"
-    fi
+    test_step "$name" "$@"
 }
 
 # Usage: run_if PROBE NEED STEP COMMAND...
@@ -129,8 +125,7 @@ check_simulators() {
 }
 
 check_properties() {
-    run all env "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" "PROPTEST_CASES=${PROPTEST_CASES:-5000}" \
-        "${cargo_test[@]}" --lib -- --skip simulator
+    unit all PROPTEST_CASES 5000 --skip simulator
 }
 
 check_sizes() {
@@ -277,6 +272,8 @@ done
 
 # Runs with different first arguments can run at once.
 logs=$target/long-test-logs/${1:-all}
+PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$SRANDOM}
+echo "==== PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
 . tests/steps.sh
 # shellcheck disable=SC2206 # a list of options
 cargo_test=(cargo test --color never $profile)

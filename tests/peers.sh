@@ -17,7 +17,7 @@ cd "$(dirname "$0")/.."
 logs=${CARGO_TARGET_DIR:-target}/peers-test-logs
 . tests/steps.sh
 
-live step suites cargo_test --test suites -- --ignored peers:: "$@"
+test_step suites cargo_test --test suites -- --ignored peers:: "$@"
 if [ $# -eq 0 ]; then
     live step clients tests/clients/run.sh "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" \
         --routes cluster --events transfer,series --clients redis-py,glide-py,redis-cli,memtier --directive 'group-timeout 3000'

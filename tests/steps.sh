@@ -72,6 +72,15 @@ when_idle() (
     "$@"
 )
 
+# test_step NAME COMMAND...: a live step that also fails if the filter of its test program matches nothing.
+test_step() {
+    live step "$@"
+    if grep -q '^test result: ok\. 0 passed' "$logs/$1/output"; then
+        echo "$0: $1 has run no test"
+        echo "$1" >>"$logs/failed"
+    fi
+}
+
 has_passed() {
     ! grep -qsx "$1" "$logs/failed"
 }

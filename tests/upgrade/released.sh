@@ -26,16 +26,17 @@ build() (
         git archive "$1" | tar -x --touch -C "$tree" &&
         cargo build --locked --manifest-path "$tree/Cargo.toml" --target-dir "$target/released/target" \
             --config profile.dev.package.basalt.debug=false &&
-        cp "$target/released/target/debug/basalt" "$2"
+        cp "$target/released/target/debug/basalt" "$2.part" && mv "$2.part" "$2"
 )
 
 run_suite() {
-    live step "$commit.suite" cargo_test --test suites -- upgrade:: --include-ignored "$@"
+    test_step "$commit.suite" cargo_test --test suites -- upgrade:: --include-ignored "$@"
 }
 
 given=${BASALT_RELEASED:-}
 for commit; do
-    export BASALT_RELEASED="${given:-$target/released/$commit}"
+    [ -n "$given" ] || commit=$(git rev-parse --verify "$commit^{commit}" | cut -c 1-8)
+    export BASALT_RELEASED="${given:-$target/released/${commit:?is not in the history}}"
     [ -n "$given" ] || [ -e "$BASALT_RELEASED" ] || live step "$commit.build" build "$commit" "$BASALT_RELEASED"
     has_passed "$commit.build" || continue
     case $commit in
