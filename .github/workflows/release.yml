@@ -40,8 +40,9 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        script: ['tests/shipped.sh "$BASALT_RELEASE_BUILD"', tests/long.sh swarm.release-build soak]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
         with:
@@ -52,11 +53,13 @@ jobs:
           name: packages-${{ matrix.runner }}
           path: ${{ runner.temp }}
       # Some tests run the server as another user.
-      - run: sudo tar -xf "$RUNNER_TEMP"/basalt-*.tar.gz -C /opt
+      - run: |
+          sudo tar -xf "$RUNNER_TEMP"/basalt-*.tar.gz -C /opt
+          echo "BASALT_RELEASE_BUILD=$(echo /opt/basalt-*/basalt)" >>"$GITHUB_ENV"
       - uses: ./.github/actions/test
         with:
-          run: tests/shipped.sh /opt/basalt-*/basalt
-          expected-skips: memtier_benchmark is not on the PATH
+          run: ${{ matrix.script }}
+          expected-skips: needs the test build|memtier_benchmark is not on the PATH
 
   image:
     needs: build

@@ -6,7 +6,9 @@ use crate::common::{Conn, Launch, Server, info_field, info_number, wait_until};
 
 /// The target of 48 MiB, minus 9 MiB for the program and its libraries in a release build, plus 4 MiB for the larger
 /// stacks of a debug build.
-const EMPTY_NODE_BYTES: u64 = if cfg!(debug_assertions) { 43 << 20 } else { 39 << 20 };
+fn empty_node_bytes() -> u64 {
+    if crate::common::is_test_build() { 43 << 20 } else { 39 << 20 }
+}
 
 fn start(args: &[&str]) -> Server {
     let common =
@@ -32,7 +34,7 @@ fn mapped_bytes(server: &Server, field: &str) -> u64 {
 fn assert_small_and_writable(server: &Server, conn: &mut Conn, after: &str) {
     assert_eq!(conn.cmd("SET k v").text(), "OK", "after {after}");
     let resident = mapped_bytes(server, "Rss:");
-    assert!(resident <= EMPTY_NODE_BYTES, "{} MiB are resident after {after}", resident >> 20);
+    assert!(resident <= empty_node_bytes(), "{} MiB are resident after {after}", resident >> 20);
 }
 
 #[test]

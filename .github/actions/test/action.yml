@@ -22,6 +22,8 @@ runs:
         sudo systemctl stop redis-server redis-sentinel
         # Ubuntu forbids user namespaces, in which tests simulate containers.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        # Within such a namespace, root has no special rights to the files of the runner's user.
+        chmod o+x "$HOME"
     - shell: bash
       env:
         COMMAND: ${{ inputs.run }}
