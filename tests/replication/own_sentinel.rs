@@ -2,7 +2,7 @@
 
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, field, number, primary_port};
 use crate::common::server::TempDir;
-use crate::common::{Conn, Kind, Launch, Node, Reply, Sentinels, Server, wait_until, wait_up_to};
+use crate::common::{Conn, Kind, Launch, Node, Reply, Sentinels, Server, free_port, wait_until, wait_up_to};
 use crate::replication::support::{in_parallel, wait_link_up};
 use std::fs::{self, Permissions};
 use std::io;
@@ -250,7 +250,10 @@ fn a_planned_failover_closes_the_clients_of_the_promoted_node() {
 
 #[test]
 fn a_node_with_two_addresses_is_not_made_to_follow_itself() {
-    let mut nodes = group(&[Kind::Basalt(1), Kind::Basalt(1)], &[("bind", "127.0.0.1 127.0.0.2")]);
+    // If the primary listed one of the two addresses, the Sentinel could drop the other before the failover.
+    let unused_port = free_port().to_string();
+    let directives = [("bind", "127.0.0.1 127.0.0.2"), ("replica-announce-port", &unused_port)];
+    let mut nodes = group(&[Kind::Basalt(1), Kind::Basalt(1)], &directives);
     let (old, new) = (nodes[0].port, nodes[1].port);
     let lines = format!(
         "sentinel monitor group 127.0.0.1 {old} 1\nsentinel down-after-milliseconds group 1000\n\
