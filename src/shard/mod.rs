@@ -434,7 +434,7 @@ impl Shard {
         self.client_memory.configure(&self.env.config, &mut self.clients);
         self.data.update_miss_ratio(&self.env);
         if previous.import_mode != self.env.config.import_mode {
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
+            self.data.reset_expiry_mode(&self.env, &self.gates);
         }
         self.follow_config_and_role();
         self.evictor().on_reconfigured(&previous);

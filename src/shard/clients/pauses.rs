@@ -64,13 +64,6 @@ impl Pauses {
         is_held || self.by_client.is_some() || self.pending > 0
     }
 
-    /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
-    /// lock may belong to a SWAPDB that this shard has applied but that is not logged yet. A deletion logged before it
-    /// would hit the wrong database on a replica.
-    pub(crate) fn is_data_frozen(&self, transactions: &Transactions) -> bool {
-        self.is_paused() || transactions.lock_table().is_shard_exclusive()
-    }
-
     /// Returns whether a client's command must wait for a pause to end.
     pub(crate) fn applies_to(
         &self,
@@ -112,7 +105,7 @@ impl Pauses {
     /// Sets the gate and the expiry mode after a pause has begun or ended.
     fn apply(&self, env: &Env, gates: &mut Gates, data: &mut Data) {
         gates.paused = self.is_paused();
-        data.reset_expiry_mode(env, self);
+        data.reset_expiry_mode(env, gates);
     }
 }
 

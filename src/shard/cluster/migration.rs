@@ -280,7 +280,7 @@ impl Shard {
             };
         }
         let result = self.run_imported(io, &batch);
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.gates);
         Ok(result)
     }
 

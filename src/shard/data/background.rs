@@ -169,7 +169,7 @@ async fn free(core: Rc<Core<Shard>>) {
 impl ObservedKeys<'_> {
     /// Runs one bounded step of active expiry. Returns whether there is more to do now.
     pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
-        if self.pauses.is_data_frozen(self.transactions) || self.data.upkeep.active_expiry_disabled {
+        if self.gates.is_data_frozen(self.transactions) || self.data.upkeep.active_expiry_disabled {
             return false;
         }
         let locks = self.transactions.lock_table();

@@ -9,7 +9,6 @@ use super::Data;
 use crate::keyspace::{Change, ChangeKind, Changes, EventClass};
 use crate::runtime::{ExecutorId, SocketId};
 use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::pubsub::{KeyEvent, PubSub, Publisher};
@@ -30,7 +29,6 @@ pub(in crate::shard) struct ObservedKeys<'a> {
     pub data: &'a mut Data,
     pub transactions: &'a mut Transactions,
     pub clients: &'a mut ClientTable,
-    pub pauses: &'a Pauses,
     pub pubsub: &'a mut PubSub,
     pub tracking: &'a mut Tracking,
     pub metrics: &'a mut Metrics,
@@ -116,8 +114,8 @@ impl Shard {
 
     #[inline]
     pub(in crate::shard) fn observed_keys(&mut self) -> ObservedKeys<'_> {
-        let Shard { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
-        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
+        let Shard { env, gates, data, transactions, clients, pubsub, tracking, metrics, .. } = self;
+        ObservedKeys { env, gates, data, transactions, clients, pubsub, tracking, metrics }
     }
 }
 

@@ -34,7 +34,6 @@ use importing::Importing;
 pub(super) use slots::MovedData;
 
 use super::Env;
-use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
 use super::pipeline::Dispatch;
 use super::pipeline::admission::Gates;
@@ -334,8 +333,8 @@ impl Data {
     /// Restores the default handling of expired keys, which applies to commands that do not come from a primary. On a
     /// replica, expired keys are hidden but not removed. The same holds during a client pause, because a removal would
     /// advance the replication offset that a failover waits for, and in `import-mode`.
-    pub(super) fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
-        let stays = env.role.is_replica() || pauses.is_paused() || env.config.import_mode;
+    pub(super) fn reset_expiry_mode(&mut self, env: &Env, gates: &Gates) {
+        let stays = env.role.is_replica() || gates.paused || env.config.import_mode;
         self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }
 

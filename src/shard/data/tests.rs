@@ -1,5 +1,6 @@
 use super::*;
 use crate::keyspace::{Expiry, NewStr};
+use crate::shard::clients::pauses::Pauses;
 use crate::slots::{SLOTS, slot_of};
 
 fn data_with(keys: &[&str]) -> Data {

@@ -28,7 +28,6 @@ use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::MIN_CREDIT_BYTES;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
@@ -402,7 +401,6 @@ struct TierTick<'a> {
     data: &'a mut Data,
     transactions: &'a Transactions,
     clients: &'a mut ClientTable,
-    pauses: &'a Pauses,
     metrics: &'a mut Metrics,
 }
 
@@ -439,7 +437,7 @@ impl TierTick<'_> {
                 Purpose::Moves(moves) => {
                     let room_bytes = self.data.room_for_promotions(self.env);
                     let evicts = self.env.role == Role::Primary && self.evictor().may_evict();
-                    let is_frozen = self.pauses.is_data_frozen(self.transactions);
+                    let is_frozen = self.gates.is_data_frozen(self.transactions);
                     let Data { keyspace, policy, importing, .. } = &mut *self.data;
                     let is_unclaimed =
                         |hash| !is_frozen && super::eviction::is_evictable(self.transactions, importing, hash);
@@ -458,7 +456,7 @@ impl TierTick<'_> {
 
     #[inline]
     fn evictor(&mut self) -> Evictor<'_> {
-        Evictor::new(self.env, self.data, self.gates, self.transactions, self.pauses, &mut self.metrics.stats.counters)
+        Evictor::new(self.env, self.data, self.gates, self.transactions, &mut self.metrics.stats.counters)
     }
 }
 
@@ -468,8 +466,8 @@ impl Shard {
     pub(in crate::shard) fn end_tier_tick(&mut self, io: &mut ShardIo) {
         if let Some(driver) = &self.data.tier {
             let tier = driver.tier;
-            let Shard { env, gates, data, transactions, clients, pauses, metrics, .. } = self;
-            TierTick { env, gates, data, transactions, clients, pauses, metrics }.drive_tier(tier, io);
+            let Shard { env, gates, data, transactions, clients, metrics, .. } = self;
+            TierTick { env, gates, data, transactions, clients, metrics }.drive_tier(tier, io);
         }
     }
 }

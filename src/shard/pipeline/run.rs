@@ -160,7 +160,7 @@ impl Shard {
             if changed && !applied && self.env.role.is_replica() {
                 self.data.note_own_expiries(&self.env, call, args);
             }
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
+            self.data.reset_expiry_mode(&self.env, &self.gates);
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let overflow = match outcome {

@@ -78,7 +78,7 @@ impl Shard {
                 oom_score::set_role(is_replica);
             }
         }
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.gates);
         self.follow_config_and_role();
         self.lock_for_removal();
         self.cluster.release_held(&self.env, &mut self.clients);

@@ -247,7 +247,7 @@ impl Shard {
             Ok(())
         });
         if overrides_expiry_mode {
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
+            self.data.reset_expiry_mode(&self.env, &self.gates);
         }
         let holds = self.gates.holds_replies && !call.applied;
         let hold = if holds { self.data.hold_for_keys(&self.env, hashes, changed) } else { Hold::NONE };

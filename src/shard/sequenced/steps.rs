@@ -139,7 +139,7 @@ impl Shard {
             }
         });
         if overrides_expiry_mode {
-            self.data.reset_expiry_mode(&self.env, &self.pauses);
+            self.data.reset_expiry_mode(&self.env, &self.gates);
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let nanoseconds = self.metrics.lap();

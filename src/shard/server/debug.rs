@@ -190,7 +190,7 @@ async fn object(call: &TaskCall) -> Result<Out, Error> {
             // As in Redis, an expired key that has not been removed yet is shown.
             shard.data.keyspace_mut().set_expiry_mode(ExpiryMode::Ignored);
             let text = describe_object(&shard.env, &mut shard.data, database, &key);
-            shard.data.reset_expiry_mode(&shard.env, &shard.pauses);
+            shard.data.reset_expiry_mode(&shard.env, &shard.gates);
             text
         })
         .await;

@@ -40,7 +40,7 @@ impl ObservedKeys<'_> {
         };
         self.data.keyspace_mut().set_expiry_mode(mode);
         let result = f(self.env, self.data);
-        self.data.reset_expiry_mode(self.env, self.pauses);
+        self.data.reset_expiry_mode(self.env, self.gates);
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some(task.author));
         }

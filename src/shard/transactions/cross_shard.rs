@@ -18,7 +18,6 @@ use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::data::key_changes::ObservedKeys;
 use crate::shard::pipeline::admission::Gates;
@@ -40,7 +39,6 @@ pub(in crate::shard) struct Transactor<'a> {
     pub data: &'a mut Data,
     pub transactions: &'a mut Transactions,
     pub clients: &'a mut ClientTable,
-    pub pauses: &'a Pauses,
     pub pubsub: &'a mut PubSub,
     pub tracking: &'a mut Tracking,
     pub replication: &'a Replication,
@@ -177,7 +175,7 @@ impl Transactor<'_> {
             // logged with its writes.
             self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout).debug_assert_unchanged();
-            self.data.reset_expiry_mode(self.env, self.pauses);
+            self.data.reset_expiry_mode(self.env, self.gates);
         } else if checkout.waits {
             self.transactions.locks.queue_check_out(self.gates, &mut self.metrics.stats.counters, from, checkout);
         } else if let Some(ticket) = self.transactions.locks.try_acquire(self.gates, &checkout.claims) {
@@ -235,8 +233,8 @@ impl Transactor<'_> {
 
     #[inline]
     fn observed_keys(&mut self) -> ObservedKeys<'_> {
-        let Self { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics, .. } = self;
-        ObservedKeys { env, gates, data, transactions, clients, pauses, pubsub, tracking, metrics }
+        let Self { env, gates, data, transactions, clients, pubsub, tracking, metrics, .. } = self;
+        ObservedKeys { env, gates, data, transactions, clients, pubsub, tracking, metrics }
     }
 }
 
@@ -416,9 +414,8 @@ impl Shard {
 
     #[inline]
     pub(in crate::shard) fn transactor(&mut self) -> Transactor<'_> {
-        let Shard { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics, .. } =
-            self;
-        Transactor { env, gates, data, transactions, clients, pauses, pubsub, tracking, replication, metrics }
+        let Shard { env, gates, data, transactions, clients, pubsub, tracking, replication, metrics, .. } = self;
+        Transactor { env, gates, data, transactions, clients, pubsub, tracking, replication, metrics }
     }
 }
 

@@ -67,7 +67,7 @@ impl ObservedKeys<'_> {
     /// Starts a round for each stream in which a pending entry has become idle enough for a blocked XREADGROUP ...
     /// CLAIM. A locked stream is left for the next call.
     pub(in crate::shard) fn wake_claiming_readers(&mut self) {
-        if self.pauses.is_data_frozen(self.transactions) {
+        if self.gates.is_data_frozen(self.transactions) {
             return;
         }
         for name in self.transactions.waiters.timed_keys() {

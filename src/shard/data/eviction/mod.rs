@@ -48,7 +48,6 @@ use crate::keyspace::{KeyHash, MAX_SAMPLING_ROUNDS, Policy, PolicyKind};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::batch::Batch;
-use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::{EVICTIONS_PER_COMMAND, RECOUNT_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
@@ -235,7 +234,6 @@ pub(crate) struct Evictor<'a> {
     data: &'a mut Data,
     gates: &'a mut Gates,
     transactions: &'a Transactions,
-    pauses: &'a Pauses,
     counters: &'a mut Counters,
 }
 
@@ -246,10 +244,9 @@ impl<'a> Evictor<'a> {
         data: &'a mut Data,
         gates: &'a mut Gates,
         transactions: &'a Transactions,
-        pauses: &'a Pauses,
         counters: &'a mut Counters,
     ) -> Evictor<'a> {
-        Evictor { env, data, gates, transactions, pauses, counters }
+        Evictor { env, data, gates, transactions, counters }
     }
 
     /// Evicts to make room for a command, or refuses it. Only called while `maxmemory` is set.
@@ -482,7 +479,7 @@ impl<'a> Evictor<'a> {
     #[inline]
     fn can_evict_now(&self) -> bool {
         // Each victim may add to the snapshot's queue.
-        self.may_evict() && !self.pauses.is_data_frozen(self.transactions) && !self.data.snapshot_holds_writers()
+        self.may_evict() && !self.gates.is_data_frozen(self.transactions) && !self.data.snapshot_holds_writers()
     }
 
     /// Evicts a key if the other shards have none that should go first, and returns its bytes.
@@ -645,7 +642,7 @@ impl Shard {
     /// Returns an [`Evictor`] that borrows the parts of the shard needed for eviction.
     #[inline]
     pub(in crate::shard) fn evictor(&mut self) -> Evictor<'_> {
-        let Shard { env, data, gates, transactions, pauses, metrics, .. } = self;
-        Evictor::new(env, data, gates, transactions, pauses, &mut metrics.stats.counters)
+        let Shard { env, data, gates, transactions, metrics, .. } = self;
+        Evictor::new(env, data, gates, transactions, &mut metrics.stats.counters)
     }
 }

@@ -157,8 +157,8 @@ impl Shard {
         }
         self.evictor().end_tick(io);
         if self.data.eviction.waiting.any() {
-            let Shard { env, data, gates, transactions, pauses, metrics, clients, .. } = self;
-            let mut evictor = Evictor::new(env, data, gates, transactions, pauses, &mut metrics.stats.counters);
+            let Shard { env, data, gates, transactions, metrics, clients, .. } = self;
+            let mut evictor = Evictor::new(env, data, gates, transactions, &mut metrics.stats.counters);
             evictor.resume_writes_with_room(clients, io);
         }
         if self.data.eviction.waiting.any() {

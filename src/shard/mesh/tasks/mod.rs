@@ -382,7 +382,7 @@ impl Shard {
         self.env.now.unix_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);
         self.env.now.unix_ms = real_ms;
-        self.data.reset_expiry_mode(&self.env, &self.pauses);
+        self.data.reset_expiry_mode(&self.env, &self.gates);
         result
     }
 

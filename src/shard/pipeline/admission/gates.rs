@@ -19,6 +19,7 @@ use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
 use crate::shard::data::key_changes::has_key_change_hooks;
 use crate::shard::role::Loading;
+use crate::shard::transactions::Transactions;
 use crate::tier;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
@@ -71,6 +72,13 @@ impl Gates {
             | self.guarded
             | self.writers_wait.is_some()
             | self.moving
+    }
+
+    /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
+    /// lock may belong to a SWAPDB that this shard has applied but that is not logged yet. A deletion logged before it
+    /// would hit the wrong database on a replica.
+    pub(in crate::shard) fn is_data_frozen(&self, transactions: &Transactions) -> bool {
+        self.paused || transactions.lock_table().is_shard_exclusive()
     }
 
     /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
