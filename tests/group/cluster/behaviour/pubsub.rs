@@ -132,7 +132,11 @@ fn a_removed_group_invalidates_missing_keys_and_keeps_its_subscribers_while_mess
     assert_eq!(late.cmd("GET b"), moved_to(&cluster[0]));
 
     (0..3).for_each(|member| cluster[0][member].pause());
-    assert!(subscribers.into_iter().all(|mut conn| conn.closed()));
+    for (index, mut conn) in subscribers.into_iter().enumerate() {
+        if let Err(error) = conn.read_to_end() {
+            panic!("subscriber {index} is not closed: {error}. A new one gets {:?}", late.cmd("PSUBSCRIBE *"));
+        }
+    }
     assert!(late.cmd("PSUBSCRIBE *").text().starts_with("CLUSTERDOWN"));
 }
 
