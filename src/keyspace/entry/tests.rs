@@ -58,6 +58,7 @@ fn encodings_are_those_of_redis() {
 }
 
 #[test]
+#[cfg_attr(all(feature = "system-allocator", not(feature = "address-sanitizer")), ignore = "needs slab classes")]
 fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
     let entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
     assert_eq!(entry.heap_bytes(), 92);
@@ -65,6 +66,7 @@ fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
 }
 
 #[test]
+#[cfg_attr(all(feature = "system-allocator", not(feature = "address-sanitizer")), ignore = "needs slab classes")]
 fn a_value_of_the_same_size_class_reuses_the_allocation() {
     let mut entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
     let at = entry.key().as_ptr();
