@@ -119,7 +119,8 @@ print_summary() {
     echo
     echo "==== summary, after $(($(date +%s) - start)) s"
     awk -v skip="$skip_pattern" '
-        FNR == 1 { depth = split(FILENAME, path, "/"); suite = step = path[depth - 1] }
+        # A step without a test program has no result line that would count its skips.
+        FNR == 1 { skipped += here; here = 0; depth = split(FILENAME, path, "/"); suite = step = path[depth - 1] }
         /^ +Running / && step == "selected" { suite = $2 == "unittests" ? $3 : $2 }
         /^ +Doc-tests / { suite = "doc-tests" }
         # A skip may follow the unfinished line of a test, and a test may write several.
@@ -141,7 +142,7 @@ print_summary() {
         /^thread .* panicked at / { to_quote = 4 }
         to_quote-- > 0 && NF && !/^note: / && quoted++ < 40 { messages = messages "\n  " substr($0, 1, 300) }
         END {
-            printf "%-32s %d passed, %d failed, %d skipped\n", "all", passed, failed, skipped
+            printf "%-32s %d passed, %d failed, %d skipped\n", "all", passed, failed, skipped + here
             if (skips != "") print "not run:" skips
             if (list != "") print "failed:" list messages
         }
