@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds the server for aarch64 and runs the differential tests against it under qemu. The tests and redis-server run
-# natively. qemu has no io_uring, so the server uses epoll. Arguments go to `cargo test`, in place of `differential::`.
+# natively. qemu has no io_uring, so the server uses epoll. It also adds 30 MiB or more to the process, so the swarm test
+# does not check the peak of memory. Arguments go to `cargo test`, in place of `differential::`.
 #
 # Needs `rustup target add aarch64-unknown-linux-gnu`, and Debian's gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and
 # qemu-user. With qemu 7, QEMU_PAGESIZE=65536 makes the server see pages of 64 KiB.
@@ -16,7 +17,7 @@ export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 live step build cargo build $profile --target $target
 
 if has_passed build; then
-    export BASALT_TEST_SERVER
+    export BASALT_TEST_SERVER BASALT_TEST_EMULATED=1
     BASALT_TEST_SERVER=$(realpath "${CARGO_TARGET_DIR:-target}/$target/debug")/basalt-in-qemu
     cat >"$BASALT_TEST_SERVER" <<'END'
 #!/bin/sh

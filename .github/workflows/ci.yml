@@ -87,7 +87,7 @@ jobs:
         with:
           packages: gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
           run: tests/aarch64.sh
-          expected-skips: needs the test build
+          expected-skips: needs the test build|the emulator's own memory
 
   peers:
     runs-on: ubuntu-24.04
