@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the server for aarch64 and runs the differential tests against it under qemu. The tests and redis-server run
 # natively. qemu has no io_uring, so the server uses epoll. It also adds 30 MiB or more to the process, so the swarm test
-# does not check the peak of memory. Arguments go to `cargo test`, in place of `differential::`.
+# simulates no container. Arguments go to `cargo test`, in place of `differential::`.
 #
 # Needs `rustup target add aarch64-unknown-linux-gnu`, and Debian's gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and
 # qemu-user. With qemu 7, QEMU_PAGESIZE=65536 makes the server see pages of 64 KiB.

@@ -145,10 +145,17 @@ impl<'a> Nodes<'a> {
             server: Mutex::default(),
             peak_bytes: AtomicU64::new(0),
         };
-        let container = plan.budget.and_then(|budget| Container::new(budget.container_bytes as u64));
-        if plan.budget.is_some() && container.is_none() {
-            skip_part("unshare cannot create a mount namespace, so no container's limit is checked");
-        }
+        let container = plan.budget.and_then(|budget| {
+            if std::env::var_os("BASALT_TEST_EMULATED").is_some() {
+                skip_part("the emulator's own memory would fill the container, so no limit is checked");
+                return None;
+            }
+            let container = Container::new(budget.container_bytes as u64);
+            if container.is_none() {
+                skip_part("unshare cannot create a mount namespace, so no container's limit is checked");
+            }
+            container
+        });
         Nodes {
             plan,
             pki,

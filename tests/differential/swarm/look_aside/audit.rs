@@ -216,9 +216,6 @@ impl<'a> Audit<'a> {
     }
 
     fn check_bounds(&mut self) {
-        if std::env::var_os("BASALT_TEST_EMULATED").is_some() {
-            return crate::common::skip_part("the emulator's own memory hides the node's peak");
-        }
         let (nodes, limit) = (self.app.nodes, self.app.budget.container_bytes);
         for (index, node) in nodes.all.iter().enumerate() {
             let peak_bytes = node.peak_bytes() as i64;
