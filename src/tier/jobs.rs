@@ -66,8 +66,8 @@ impl Pending {
         self.count.fetch_sub(1, Relaxed);
     }
 
-    fn waits_since_ms(&self) -> Option<u64> {
-        (self.count.load(Acquire) > 0).then(|| self.progress_ms.load(Relaxed))
+    fn waited_ms(&self, until_ms: u64) -> Option<u64> {
+        (self.count.load(Acquire) > 0).then(|| until_ms.saturating_sub(self.progress_ms.load(Relaxed)))
     }
 }
 
@@ -87,11 +87,41 @@ impl Drop for PendingRead {
     }
 }
 
+/// Counts as a read that waits for the disk, but only up to its last confirmation. A shard that runs a long command
+/// does not see the completions on its ring.
+pub(crate) struct OverdueRing {
+    _read: PendingRead,
+}
+
+impl OverdueRing {
+    pub(crate) fn begin() -> OverdueRing {
+        opened().queue.overdue_rings.fetch_add(1, Relaxed);
+        OverdueRing { _read: PendingRead::begin() }
+    }
+
+    /// Records that the ring had no completion at this time.
+    pub(crate) fn confirm(&self, now_ms: u64) {
+        opened().queue.confirmed_ms.fetch_max(now_ms, Relaxed);
+    }
+}
+
+impl Drop for OverdueRing {
+    fn drop(&mut self) {
+        let queue = &opened().queue;
+        // Other threads must see the progress before the wait counts in full.
+        queue.reads.progress_ms.store(clock::steady_ms(), Relaxed);
+        queue.overdue_rings.fetch_sub(1, Release);
+    }
+}
+
 /// The senders limit the number of jobs.
 pub(crate) struct Queue {
     sender: flume::Sender<Job>,
     pub jobs: flume::Receiver<Job>,
     reads: Pending,
+    /// The number of `reads` that are an [`OverdueRing`], and when one was last confirmed.
+    overdue_rings: AtomicUsize,
+    confirmed_ms: AtomicU64,
     /// A write stays pending until it has succeeded.
     writes: Pending,
     was_stalled: AtomicBool,
@@ -107,6 +137,8 @@ impl Queue {
             sender,
             jobs,
             reads: Pending::default(),
+            overdue_rings: 0.into(),
+            confirmed_ms: 0.into(),
             writes: Pending::default(),
             was_stalled: false.into(),
             failed: 0.into(),
@@ -151,8 +183,9 @@ impl Queue {
 
     /// Returns for how long the reads or the writes have made no progress, if there are any.
     pub(crate) fn waited_ms(&self, now_ms: u64) -> Option<u64> {
-        let since_ms = [&self.reads, &self.writes].into_iter().filter_map(Pending::waits_since_ms).min()?;
-        Some(now_ms.saturating_sub(since_ms))
+        let has_only_rings = self.overdue_rings.load(Acquire) >= self.reads.count.load(Relaxed);
+        let reads_until_ms = if has_only_rings { self.confirmed_ms.load(Relaxed) } else { now_ms };
+        self.reads.waited_ms(reads_until_ms).max(self.writes.waited_ms(now_ms))
     }
 
     fn is_stalled(&self, now_ms: u64) -> bool {

@@ -34,7 +34,7 @@ use faults::Faults;
 pub use file::MAX_IO_RETRIES;
 use file::TierFile;
 pub(crate) use file::{Blocks, check_file_system};
-pub(crate) use jobs::{Job, Write};
+pub(crate) use jobs::{Job, OverdueRing, Write};
 pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};
 use jobs::{PendingRead, Queue};
 pub use reader::{MAX_FETCHING_BYTES, MAX_SHORT_FETCH_BYTES};

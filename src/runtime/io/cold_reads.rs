@@ -1,7 +1,6 @@
 //! The SSD tier's reads that run on a shard's own ring, which saves two wake-ups per read.
 //!
-//! A read that the ring cannot take, or does not finish promptly and in one attempt, goes to the threads of
-//! `storage.rs`. Only their reads count towards a stall of the disk, because a long command delays the ring's.
+//! A read that the ring cannot take, or does not finish in one attempt, goes to the threads of `storage.rs`.
 
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -12,14 +11,13 @@ use slab::Slab;
 use crate::base::clock;
 use crate::base::swarm::{rare_path, threshold};
 use crate::runtime::limits::MAX_RING_READS;
-use crate::tier::{Blocks, Read, Tier};
+use crate::tier::{Blocks, OverdueRing, Read, Tier};
 
-/// The time without a completion after which the threads repeat the reads.
+/// The time without a completion after which the reads count towards a stall of the disk.
 const OVERDUE_MS: u64 = 100;
 
 struct Running {
-    /// `None` once the threads have taken over. The ring still needs the buffer.
-    read: Option<Read>,
+    read: Read,
     blocks: Blocks,
     wanted: Range<usize>,
 }
@@ -29,6 +27,7 @@ pub(super) struct ColdReads {
     running: Slab<Running>,
     /// When the current wait for a completion began.
     waits_since_ms: Option<u64>,
+    overdue: Option<OverdueRing>,
 }
 
 impl ColdReads {
@@ -45,14 +44,14 @@ impl ColdReads {
         let (position, len, wanted) = tier.file.blocks_around(read.range());
         let mut blocks = Blocks::new(len);
         let entry = opcode::Read::new(types::Fd(tier.file.as_raw_fd()), blocks.bytes_mut().as_mut_ptr(), len as u32);
-        (entry.offset(position).build(), self.running.insert(Running { read: Some(read), blocks, wanted }) as u32)
+        (entry.offset(position).build(), self.running.insert(Running { read, blocks, wanted }) as u32)
     }
 
     #[inline(never)]
     pub(super) fn finish(&mut self, token: u32, result: i32) {
         let Running { read, blocks, wanted } = self.running.remove(token as usize);
         self.waits_since_ms = None;
-        let Some(read) = read else { return };
+        self.overdue = None;
         if usize::try_from(result).is_ok_and(|len| len >= wanted.end) {
             rare_path!("a shard reads the tier on its ring");
             read.finish_on_shard(blocks.into_part(wanted));
@@ -64,8 +63,7 @@ impl ColdReads {
     /// Call this at the end of each tick, with the time at which that collected its completions.
     pub(super) fn check_progress(&mut self, tick_ms: u64) {
         if !self.is_empty() && tick_ms > *self.waits_since_ms.get_or_insert_with(clock::steady_ms) + OVERDUE_MS {
-            self.waits_since_ms = None;
-            self.running.iter_mut().filter_map(|(_, running)| running.read.take()).for_each(Read::queue);
+            self.overdue.get_or_insert_with(OverdueRing::begin).confirm(tick_ms);
         }
     }
 }
@@ -80,9 +78,10 @@ impl Drop for ColdReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tier::WRITE_STALL_MS;
 
     #[test]
-    fn the_threads_repeat_a_failed_read() {
+    fn a_read_counts_as_a_wait_once_it_is_overdue_and_the_threads_repeat_a_failed_one() {
         for (result, is_repeated) in [(512, false), (3, true), (-libc::EAGAIN, true)] {
             let (tier, read) = crate::tier::tests::short_read();
             let is_waiting = || tier.queue.waited_ms(0).is_some();
@@ -90,23 +89,25 @@ mod tests {
             let (_, token) = reads.begin(tier, read);
             reads.check_progress(clock::steady_ms());
             assert!(!is_waiting());
+            reads.check_progress(clock::steady_ms() + 2 * OVERDUE_MS);
+            assert!(is_waiting());
             reads.finish(token, result);
             assert_eq!((is_waiting(), tier.queue.jobs.len()), (is_repeated, is_repeated.into()));
         }
     }
 
     #[test]
-    fn an_overdue_read_counts_as_a_wait_only_until_the_disk_answers() {
+    fn an_overdue_read_waits_only_as_long_as_its_shard_has_seen_and_is_not_repeated() {
         let (tier, read) = crate::tier::tests::short_read();
-        let is_waiting = || tier.queue.waited_ms(0).is_some();
-        let mut reads = ColdReads::default();
+        let (mut reads, now_ms) = (ColdReads::default(), clock::steady_ms());
         let (_, token) = reads.begin(tier, read);
-        reads.check_progress(clock::steady_ms() + 10 * OVERDUE_MS);
-        assert!(is_waiting());
+        reads.check_progress(now_ms);
+        reads.check_progress(now_ms + WRITE_STALL_MS);
         // The shard runs a long command meanwhile, and collects no completion.
-        tier.queue.jobs.try_iter().for_each(|job| job.run_blocking(tier));
-        assert!(!is_waiting());
-        reads.finish(token, -libc::EAGAIN);
-        assert!(reads.is_empty() && tier.queue.jobs.is_empty());
+        assert!(!tier.queue.is_failing(now_ms + 10 * WRITE_STALL_MS));
+        reads.check_progress(now_ms + 10 * WRITE_STALL_MS);
+        assert!(tier.queue.is_failing(now_ms + 10 * WRITE_STALL_MS));
+        reads.finish(token, 512);
+        assert!(!tier.queue.is_failing(now_ms + 10 * WRITE_STALL_MS) && tier.queue.jobs.is_empty());
     }
 }
