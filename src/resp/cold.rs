@@ -83,7 +83,9 @@ impl Out {
 }
 
 impl ColdOutput {
-    pub(crate) fn new(rest: Out) -> ColdOutput {
+    pub(crate) fn new(mut rest: Out) -> ColdOutput {
+        // A piece has credit only for its cold values, so it must not copy a long run of others.
+        rest.share_long_reply(Mark::default());
         ColdOutput { piece: Out::default(), rest, from: Mark::default(), is_fetching: false }
     }
 

@@ -9,9 +9,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::attachment::{Attachment, MAX_REPLY_BYTES};
-use super::writer::{BULK_FRAME_BYTES, Proto, Writer};
+use super::writer::{Proto, Writer};
 use crate::base::swarm::{rare_path, threshold};
-use crate::base::transit::{self, Transit, capacity_of};
+use crate::base::transit::{self, Headroom, Transit, capacity_of};
 
 /// The size of the blocks in which pushed messages wait. A backlog wastes less than one block.
 pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
@@ -19,6 +19,10 @@ pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
 pub const SMALL_REPLY_BYTES: usize = 32 * 1024;
 /// A longer reply passes from one buffer to another by reference.
 const MAX_COPIED_REPLY_BYTES: usize = 128 * 1024;
+/// While the headroom is tight, a buffer of such a size grows by this fraction of itself.
+const TIGHT_GROWTH_DIVISOR: usize = 8;
+/// The room that is left behind a long reply. Numbers and statuses are written without a check, and double a full buffer.
+const SPARE_BYTES: usize = 8 * 1024;
 
 /// A position between two replies in an [`Out`]. It also counts attachments (values sent without a copy), because a
 /// byte offset alone would not show whether an attachment at that offset belongs to the earlier or the later reply.
@@ -145,7 +149,7 @@ impl Out {
     pub(crate) fn reserve_for_reply(&mut self, bytes: usize) -> bool {
         let fits = transit::may_extend_reply(self.buf.len() + bytes);
         if fits {
-            self.buf.reserve_exact(bytes + BULK_FRAME_BYTES);
+            self.buf.reserve_exact(bytes + SPARE_BYTES);
             self.count();
         }
         fits
@@ -170,9 +174,16 @@ impl Out {
         }
     }
 
+    /// A long reply has credit only for its own size, so the replies that follow it must not double its buffer.
     #[cold]
     pub(super) fn grow(&mut self, bytes: usize) {
-        self.buf.reserve(bytes);
+        if self.buf.len() + bytes <= threshold!(MAX_COPIED_REPLY_BYTES) {
+            self.buf.reserve(bytes);
+        } else if Headroom::now().is_tight() {
+            self.buf.reserve_exact(bytes.max(self.buf.len() / TIGHT_GROWTH_DIVISOR) + SPARE_BYTES);
+        } else {
+            self.buf.reserve(bytes + SPARE_BYTES);
+        }
         self.count();
     }
 
@@ -198,7 +209,7 @@ impl Out {
     }
 
     /// Makes the output incomplete.
-    pub(super) fn omit_rest(&mut self) {
+    pub(crate) fn omit_rest(&mut self) {
         self.dropped_bytes = 0;
         self.attach(Attachment::Omitted);
     }

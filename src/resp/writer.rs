@@ -238,6 +238,8 @@ impl<'a> Writer<'a> {
         stub.count_hit();
         if self.room().is_some() {
             self.out.attach_cold(stub.clone(), None);
+        } else {
+            self.out.count_dropped("\r\n".len());
         }
     }
 

@@ -18,6 +18,7 @@ mod migrate;
 mod pipelines;
 mod pubsub;
 mod rdb;
+mod reply_bursts;
 mod scan_cursors;
 mod scripts;
 mod sorted_sets;

@@ -13,6 +13,7 @@
 //! - The holder of the pass for replies needs no further input, so the two holders never wait for each other.
 //! - Waiters do not wait for each other: if their own requests hold the headroom, the oldest goes first.
 //! - A client that stalls loses its pass.
+//! - A pass for the entries of keys does not cover the reply, which may not fit. A holder that must wait again loses it.
 //! - A client is in the queue at most once for its input, once for a reply, and once per command on another shard.
 //! - The stream from a primary needs no credit.
 
@@ -80,6 +81,10 @@ impl Need {
 
     pub(super) fn is_in_flight(self) -> bool {
         matches!(self, Need::EntriesInFlight | Need::InFlight | Need::Remote(_))
+    }
+
+    fn is_entries(self) -> bool {
+        matches!(self, Need::Entries | Need::EntriesInFlight)
     }
 
     /// Returns whether `bytes` are granted without the pass.
@@ -237,7 +242,8 @@ impl CreditQueue {
         if self.is_crowded && need.is_long_request() && !self.holds_pass(client.socket) {
             return false;
         }
-        let overdraft = || self.holds_pass(client.socket).then(|| headroom.reserve_up_to(bytes));
+        let covers = |it: &PassHolder| it.socket == client.socket && (need.is_entries() || !it.need.is_entries());
+        let overdraft = || self.holder.as_ref().is_some_and(covers).then(|| headroom.reserve_up_to(bytes));
         let free = need.is_free(headroom, bytes).then(|| headroom.reserve(bytes)).flatten();
         let Some(reservation) = free.or_else(overdraft) else { return false };
         let request = need.request_of(client);
@@ -264,9 +270,10 @@ impl CreditQueue {
         is_paused: bool,
     ) {
         let is_done = |holder: &mut PassHolder| {
-            !clients
-                .get_mut(holder.socket)
-                .is_some_and(|it| holder.keeps_pass(it, headroom, io, env.now.steady_ms, is_paused))
+            holder.need.is_entries() && self.waiters.iter().any(|waiter| waiter.socket == holder.socket)
+                || !clients
+                    .get_mut(holder.socket)
+                    .is_some_and(|it| holder.keeps_pass(it, headroom, io, env.now.steady_ms, is_paused))
         };
         if let Some(PassHolder { socket, need, .. }) = self.holder.take_if(is_done) {
             let has_large_reply = clients.get(socket).is_some_and(|client| client.output_bytes() > SMALL_REPLY_BYTES);

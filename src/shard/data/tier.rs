@@ -114,9 +114,11 @@ pub(crate) struct Overdraft {
 }
 
 impl Overdraft {
-    /// A critical shortage allows one only now and then, in case the waiting clients hold that memory themselves.
-    fn try_take(&self, headroom: Headroom, now_ms: u64) -> bool {
-        let is_due = !headroom.is_critical() || now_ms >= self.taken_ms.load(SeqCst) + MAX_COLD_STALL_MS;
+    /// New replies may fill the memory until the shortage is critical, and those with cold values leave only after
+    /// their fetches. A fetch may therefore go further if it fits twice. Any other is then allowed only now and then.
+    fn try_take(&self, headroom: Headroom, bytes: usize, now_ms: u64) -> bool {
+        let fits = !headroom.is_critical() || headroom.admits_value(2 * bytes);
+        let is_due = fits || now_ms >= self.taken_ms.load(SeqCst) + MAX_COLD_STALL_MS;
         let is_granted = is_due && !self.is_taken.swap(true, SeqCst);
         if is_granted {
             self.taken_ms.store(now_ms, SeqCst);
@@ -138,11 +140,12 @@ impl FetchCredit {
             return Some(FetchCredit::default());
         }
         let headroom = Headroom::now();
-        if let Some(reservation) = headroom.reserve(2 * total_bytes(stubs)) {
+        let bytes = 2 * total_bytes(stubs);
+        if let Some(reservation) = headroom.reserve(bytes) {
             return Some(FetchCredit { _reservation: Some(reservation), overdraft: None });
         }
         let overdraft = &env.shared.memory.cold_overdraft;
-        let is_granted = overdraft.try_take(headroom, env.now.steady_ms);
+        let is_granted = overdraft.try_take(headroom, bytes, env.now.steady_ms);
         is_granted.then(|| FetchCredit { _reservation: None, overdraft: Some(overdraft.clone()) })
     }
 }

@@ -7,14 +7,14 @@ use super::Bundle;
 use super::bundle::{Cut, Entry, Unit, UnitKind};
 use super::part::{Output, Piece};
 use crate::base::prefetch;
-use crate::base::swarm::threshold;
-use crate::base::transit::{Transit, capacity_of};
+use crate::base::swarm::{rare_path, threshold};
+use crate::base::transit::{Headroom, Transit, capacity_of};
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::keyspace::KeyCopy;
-use crate::resp::{Mark, Out, Overflow, Proto, Writer};
+use crate::resp::{Mark, Out, Overflow, Proto, SMALL_REPLY_BYTES, Writer};
 use crate::session::batch::Response;
-use crate::shard::limits::MIN_CREDIT_BYTES;
+use crate::shard::limits::{KEY_ENTRY_BYTES, MIN_CREDIT_BYTES};
 use crate::shard::pipeline::Dispatch;
 
 /// How far ahead a reader prefetches the buffers that another CPU has written.
@@ -231,8 +231,13 @@ impl Joiner {
         split.begin_reply(&mut Writer::new(out, unit.origin.proto), &args);
         let owners = bundle.owners[keys].iter().map(|owner| usize::from(*owner));
         if self.has_large_replies && has_values {
+            let bytes = owners.clone().map(|owner| self.readers[owner].measure_piece()).sum();
+            if unit.may_wait && !has_room_to_join(bytes, owners.len()) {
+                rare_path!("a joined reply is dropped");
+                out.omit_rest();
+            }
             // A buffer that doubles would take up to twice the memory.
-            out.try_reserve(owners.clone().map(|owner| self.readers[owner].measure_piece()).sum());
+            out.try_reserve(bytes);
         }
         let mut sum = Sum::default();
         for owner in owners {
@@ -244,6 +249,12 @@ impl Joiner {
         }
         sum
     }
+}
+
+/// The parts of several bundles may have taken the room that each has left for joining. A transaction for this many
+/// keys would take more than a short reply.
+fn has_room_to_join(bytes: usize, keys: usize) -> bool {
+    bytes <= threshold!(SMALL_REPLY_BYTES).max(keys * KEY_ENTRY_BYTES / 2) || bytes <= Headroom::now().room_for_reply()
 }
 
 #[inline(always)]
