@@ -118,11 +118,22 @@ impl Login {
 
     /// Takes the next reply, without its line end. A refusal leaves the login as it was.
     pub(crate) fn on_reply(&mut self, line: &str) -> Progress {
-        let is_ignored = self.owed_replies > STRICT_REPLIES
-            && ["-NOAUTH", "-NOPERM", "-ERR syntax"].iter().any(|code| line.starts_with(code));
-        if line != "+OK" && !is_ignored {
-            return Progress::Refused;
+        match line.strip_prefix('-') {
+            Some(error) => self.on_error(error),
+            None if line == "+OK" => self.on_success(),
+            None => Progress::Refused,
         }
+    }
+
+    /// Takes the text of an error reply.
+    pub(crate) fn on_error(&mut self, error: &str) -> Progress {
+        let is_ignored = self.owed_replies > STRICT_REPLIES
+            && ["NOAUTH", "NOPERM", "ERR syntax"].iter().any(|code| error.starts_with(code));
+        if is_ignored { self.on_success() } else { Progress::Refused }
+    }
+
+    /// Takes a reply that accepts its command.
+    pub(crate) fn on_success(&mut self) -> Progress {
         self.owed_replies = self.owed_replies.saturating_sub(1);
         if self.is_pending() { Progress::Pending } else { Progress::Accepted }
     }

@@ -179,13 +179,13 @@ impl Task {
     fn interpret_reply(&mut self, reply: &Reply) -> Option<Input<'static>> {
         let login = &mut self.link.login;
         match reply {
-            Reply::Error(error) if login.is_pending() => match login.on_reply(&format!("-{error}")) {
+            Reply::Error(error) if login.is_pending() => match login.on_error(error) {
                 Progress::Refused => self.on_refusal(error).map(Input::Fail),
                 Progress::Pending | Progress::Accepted => None,
             },
-            // Any status counts as `+OK`, because a target that accepts frames answers with its own.
+            // Any status is a success, because a target that accepts frames answers with its own.
             Reply::Simple(_) if login.is_pending() => {
-                if login.on_reply("+OK") != Progress::Accepted || !matches!(self.side, Side::Export(_)) {
+                if login.on_success() != Progress::Accepted || !matches!(self.side, Side::Export(_)) {
                     return None;
                 }
                 self.link.frames = (reply.text() == ACCEPTED.strip_prefix('+')).then(Box::default);
