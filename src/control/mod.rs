@@ -310,7 +310,16 @@ impl Service for ControlExecutor {
             Token::FileThreads => self.on_file_completions(io),
             Token::Signals => self.signalled = true,
             // The parts above have taken their own tokens.
-            _ => {}
+            Token::ReplicaResolver
+            | Token::InquiryResolver
+            | Token::GroupStateSaved
+            | Token::CatalogSaved
+            | Token::GroupResolver
+            | Token::HandOverRequested
+            | Token::BusListener
+            | Token::BusResolver
+            | Token::NodesFileSaved
+            | Token::MigrationResolver => {}
         }
     }
 

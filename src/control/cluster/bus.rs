@@ -135,8 +135,7 @@ impl Bus {
             SocketEvent::Accepted { listener, .. } | SocketEvent::AcceptFailed { listener, .. } => {
                 Token::from(*listener) == Token::BusListener
             }
-            SocketEvent::Readable { token } => Token::from(*token) == Token::BusResolver,
-            event => event.socket().is_some_and(|socket| self.ids.contains_key(&socket)),
+            _ => event.is_readable(Token::BusResolver) || event.socket().is_some_and(|it| self.ids.contains_key(&it)),
         }
     }
 
