@@ -61,9 +61,12 @@ impl ObservedKeys<'_> {
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
         self.run_hooks(io, &checkout.changes, |keys, key, _| keys.tracking.restore_readers(keys.env, checkout, key));
         // Eviction may have emptied the tracking table, and so ended the recording, while the keys were away.
-        if self.tracking.watches_keys() {
-            self.data.keyspace.changes.set_recording(true);
-        }
+        self.update_recording();
+    }
+
+    fn update_recording(&mut self) {
+        let has_hooks = has_key_change_hooks(self.env, self.transactions, self.tracking);
+        self.data.keyspace.changes.set_recording(has_hooks);
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
@@ -108,8 +111,7 @@ impl ObservedKeys<'_> {
 impl Shard {
     /// Makes the keyspace record changes exactly if a hook is active. Call this after adding or removing a hook.
     pub(in crate::shard) fn update_recording(&mut self) {
-        let has_hooks = has_key_change_hooks(&self.env, &self.transactions, &self.tracking);
-        self.data.keyspace.changes.set_recording(has_hooks);
+        self.observed_keys().update_recording();
     }
 
     #[inline]
