@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::NodeSize;
+use crate::base::terminal::count_of;
 
 /// The time constant of the moving averages: older samples fade out over about this time.
 const AVERAGING_MS: u64 = 2_000;
@@ -264,12 +265,8 @@ impl fmt::Display for Load {
         if commands < IDLE_COMMANDS_PER_SECOND && busy < IDLE_CPU_THRESHOLD {
             return f.write_str("the node is idle");
         }
-        let plural = if clients.round() == 1.0 { "" } else { "s" };
-        write!(
-            f,
-            "{commands:.0} requests/s from {:.0} client{plural}, {queued:.0} of them waiting; ",
-            clients.round()
-        )?;
+        let clients = count_of(clients.round() as usize, "client");
+        write!(f, "{commands:.0} requests/s from {clients}, {queued:.0} of them waiting; ")?;
         write!(f, "CPU use {:.0}%, CPU wait {:.0}%", 100.0 * busy, 100.0 * waited)
     }
 }

@@ -1,4 +1,4 @@
-//! Fits the tools' help and messages to a terminal, by breaking lines between words.
+//! Text for people: fits the tools' help and messages to a terminal, by breaking lines between words.
 //!
 //! Invariants
 //! - A line that fits is not changed.
@@ -102,6 +102,11 @@ fn ends_within_span(text: &str) -> bool {
     // An opening quote begins a word, unlike a closing quote or an apostrophe.
     let is_quoted = text.rsplit_once('\'').is_some_and(|(before, _)| before.is_empty() || before.ends_with(' '));
     is_quoted || text.rfind('[') > text.rfind(']')
+}
+
+/// Returns a number with its noun, such as "1 shard" or "2 shards".
+pub(crate) fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

@@ -18,8 +18,6 @@ use crate::shard::listeners;
 /// Prints the report. The exit code is 1 if a start would fail.
 pub(super) fn main(review: &Review) -> ExitCode {
     let (errors, warnings) = check(review);
-    let count =
-        |lines: &[String], what: &str| format!("{} {what}{}", lines.len(), if lines.len() == 1 { "" } else { "s" });
     let mut report = String::new();
     report.extend(errors.iter().map(|error| format!("error: {error}\n")));
     report.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
@@ -27,8 +25,8 @@ pub(super) fn main(review: &Review) -> ExitCode {
         "The configuration is {} for a {}: {}, {}.\n",
         if errors.is_empty() { "valid" } else { "not valid" },
         if review.config.sentinel.is_some() { "Sentinel" } else { "node" },
-        count(&errors, "error"),
-        count(&warnings, "warning"),
+        terminal::count_of(errors.len(), "error"),
+        terminal::count_of(warnings.len(), "warning"),
     );
     // The exit code also holds if the reader of the report has gone.
     let _ = write!(terminal::stdout(), "{report}");

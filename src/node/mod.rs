@@ -141,10 +141,9 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let shards = placement.shards.len();
     raise_file_limit_or_lower_maxclients(&mut config, shards)?;
     info!(
-        "Basalt {VERSION} starts: {shards} shard{} on {} CPU{}, PID: {}",
-        if shards == 1 { "" } else { "s" },
-        cpus.len(),
-        if cpus.len() == 1 { "" } else { "s" },
+        "Basalt {VERSION} starts: {} on {}, PID: {}",
+        terminal::count_of(shards, "shard"),
+        terminal::count_of(cpus.len(), "CPU"),
         std::process::id()
     );
     if config.file.is_none() {

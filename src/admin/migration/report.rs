@@ -6,6 +6,7 @@ use std::fmt::Display;
 use serde_json::json;
 
 use crate::admin::sample::frame::printable_up_to;
+use crate::base::terminal::count_of;
 
 /// The longest text of a finding. A node chooses parts of it.
 const MAX_TEXT_BYTES: usize = 1000;
@@ -149,7 +150,7 @@ impl Report {
             lines.push(format!("Nothing was checked: {failure}"));
         } else {
             let products = BTreeSet::from_iter(self.nodes.iter().map(|(_, product)| printable(product)));
-            let nodes = if self.nodes.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", self.nodes.len()) };
+            let nodes = count_of(self.nodes.len(), "node");
             let products = Vec::from_iter(products).join(", ");
             lines.push(format!("Examined {nodes} ({products}), and {} of {} keys.", self.sampled_keys, self.keys));
         }

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use crate::base::sys::SmallPagesGuard;
+use crate::base::terminal::count_of;
 use crate::commands::{Error, Outcome};
 use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::lock_all;
@@ -91,9 +92,9 @@ pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: M
     if steps > 0 {
         let slots = core.with(|shard, _| shard.env.slots.clone());
         info!(
-            "Moved slots between shards in {} ms ({steps} step{}). New map of slots to shards: {slots}",
+            "Moved slots between shards in {} ms ({}). New map of slots to shards: {slots}",
             started.elapsed().as_millis(),
-            if steps == 1 { "" } else { "s" }
+            count_of(steps, "step")
         );
     }
     outcome
