@@ -21,6 +21,11 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
+/// Returns the text of a file in the repository.
+fn read(file: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&fs::read(root().join(file)).expect("a file")).into_owned()
+}
+
 /// `text` with `content` between the markers `<!-- name -->` and `<!-- /name -->`.
 fn with_part(text: &str, name: &str, content: &str) -> Result<String, String> {
     let (open, close) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));

@@ -3,11 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use super::root;
-
-fn read(file: &str) -> String {
-    fs::read_to_string(root().join(file)).expect("a file")
-}
+use super::{read, root};
 
 #[test]
 fn the_image_and_the_workflow_use_the_pinned_compiler() {

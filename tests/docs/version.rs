@@ -5,19 +5,15 @@
 mod skip;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::layers::is_test;
-use super::{root, sources};
+use super::{read, root, sources};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const BUILD_SCRIPT: &str = "src/base/version/build.rs";
 const UNKNOWN: &str = "00000000:0";
-
-fn read(file: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(root().join(file)).expect("a file")).into_owned()
-}
 
 fn files_in(folder: &str) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(root().join(folder)).expect("a folder");
