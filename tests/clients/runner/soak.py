@@ -91,6 +91,7 @@ class LookAside:
         self.is_over.set()
         for thread in self.reads:
             thread.join()
+        assert not self.wrong, self.wrong[:10]
 
     def measure_empty(self) -> float:
         """Stops, deletes the cached keys, and returns the MiB that the members still use. Eviction would hide a leak."""
