@@ -53,6 +53,13 @@ is_due() {
     [ "${wanted:-$1}" = "$1" ]
 }
 
+# Usage: build_once NAME COMMAND...
+# Returns whether the build has succeeded.
+build_once() {
+    [ -d "$logs/$1" ] || live step "$@"
+    has_passed "$1"
+}
+
 # Usage: run STEP COMMAND...
 # Runs the command if the step is selected. A failure does not end the script.
 run() {
@@ -65,8 +72,7 @@ run() {
     fi
     # A step that names the release build gets a current one.
     if [[ $* == *"$release"* && -z ${BASALT_RELEASE_BUILD:-} ]]; then
-        [ -d "$logs/release-build" ] || live step release-build cargo build --release
-        has_passed release-build || return 0
+        build_once release-build cargo build --release || return 0
     fi
     echo "==== $name: $*"
     test_step "$name" "$@"
@@ -230,8 +236,7 @@ check_asan() {
     # The leak check does not see slab blocks.
     run leaks "${cargo[@]}" test --features system-allocator --target "$host" --lib -- "${leaf_modules[@]}"
     if [[ -z $is_listing && $wanted =~ ^(suites|swarm|)$ ]]; then
-        [ -d "$logs/asan-build" ] || live step asan-build "${cargo[@]}" build "${options[@]}"
-        has_passed asan-build || return 0
+        build_once asan-build "${cargo[@]}" build "${options[@]}" || return 0
     fi
     # The other suites measure memory or time, which the sanitizer distorts.
     run suites env "$server" "${cargo_test[@]}" --test suites -- differential:: atomicity:: --skip swarm
