@@ -144,7 +144,10 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "names=$(tests/long.sh --list | jq -Rc 'split(" ")')" >>"$GITHUB_OUTPUT"
+        # A release runs the soak on the binary that ships.
+        env:
+          OMITTED: ${{ github.ref_type == 'tag' && 'soak' || '' }}
+        run: echo "names=$(tests/long.sh --list | jq -Rc 'split(" ") - [env.OMITTED]')" >>"$GITHUB_OUTPUT"
 
   long:
     needs: long-checks
