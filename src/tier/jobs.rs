@@ -76,7 +76,14 @@ pub(super) struct PendingRead(());
 
 impl PendingRead {
     pub(super) fn begin() -> PendingRead {
-        opened().queue.reads.begin(clock::steady_ms());
+        let (queue, now_ms) = (&opened().queue, clock::steady_ms());
+        // The time since a ring's last confirmation must not become a part of this read's wait.
+        if queue.overdue_rings.load(Relaxed) > 0
+            && let Some(waited_ms) = queue.reads_waited_ms(now_ms)
+        {
+            queue.reads.progress_ms.fetch_max(now_ms.saturating_sub(waited_ms), Relaxed);
+        }
+        queue.reads.begin(now_ms);
         PendingRead(())
     }
 }
@@ -95,8 +102,9 @@ pub(crate) struct OverdueRing {
 
 impl OverdueRing {
     pub(crate) fn begin() -> OverdueRing {
+        let ring = OverdueRing { _read: PendingRead::begin() };
         opened().queue.overdue_rings.fetch_add(1, Relaxed);
-        OverdueRing { _read: PendingRead::begin() }
+        ring
     }
 
     /// Records that the ring had no completion at this time.
@@ -183,9 +191,12 @@ impl Queue {
 
     /// Returns for how long the reads or the writes have made no progress, if there are any.
     pub(crate) fn waited_ms(&self, now_ms: u64) -> Option<u64> {
+        self.reads_waited_ms(now_ms).max(self.writes.waited_ms(now_ms))
+    }
+
+    fn reads_waited_ms(&self, now_ms: u64) -> Option<u64> {
         let has_only_rings = self.overdue_rings.load(Acquire) >= self.reads.count.load(Relaxed);
-        let reads_until_ms = if has_only_rings { self.confirmed_ms.load(Relaxed) } else { now_ms };
-        self.reads.waited_ms(reads_until_ms).max(self.writes.waited_ms(now_ms))
+        self.reads.waited_ms(if has_only_rings { self.confirmed_ms.load(Relaxed) } else { now_ms })
     }
 
     fn is_stalled(&self, now_ms: u64) -> bool {

@@ -97,6 +97,18 @@ mod tests {
     }
 
     #[test]
+    fn a_new_read_does_not_inherit_the_time_of_a_long_command() {
+        let (tier, _read) = crate::tier::tests::short_read();
+        let ring = OverdueRing::begin();
+        ring.confirm(clock::steady_ms());
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        let (before_ms, waited_ms) = (clock::steady_ms(), tier.queue.waited_ms(0).unwrap());
+        let other = OverdueRing::begin();
+        other.confirm(before_ms);
+        assert!(tier.queue.waited_ms(before_ms).unwrap() <= waited_ms);
+    }
+
+    #[test]
     fn an_overdue_read_waits_only_as_long_as_its_shard_has_seen_and_is_not_repeated() {
         let (tier, read) = crate::tier::tests::short_read();
         let (mut reads, now_ms) = (ColdReads::default(), clock::steady_ms());
