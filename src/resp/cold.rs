@@ -13,6 +13,8 @@ const COLD_PIECE_BYTES: usize = 256 << 10;
 const MAX_PIECE_GROWTH: usize = 4;
 /// The further replies that the last value of a piece may serve, as in a pipeline of GETBITs. Each copies the value.
 const MAX_REUSES: usize = 15;
+/// If the runs of bytes between cold values are shorter on average, references to them would take as much memory.
+const MIN_SHARED_RUN_BYTES: usize = 256;
 
 /// Appends the reply of a deferred read, given the bytes of its value.
 pub(crate) type Render = Arc<dyn Fn(&Stub, &[u8], &mut Vec<u8>) + Send + Sync>;
@@ -85,7 +87,9 @@ impl Out {
 impl ColdOutput {
     pub(crate) fn new(mut rest: Out) -> ColdOutput {
         // A piece has credit only for its cold values, so it must not copy a long run of others.
-        rest.share_long_reply(Mark::default());
+        if rest.buf.len() > rest.attached.len() * MIN_SHARED_RUN_BYTES {
+            rest.share_long_reply(Mark::default());
+        }
         ColdOutput { piece: Out::default(), rest, from: Mark::default(), is_fetching: false }
     }
 

@@ -124,7 +124,7 @@ pub const SPLIT_KEY_BYTES: usize = 130;
 pub const FEW_ARGUMENTS: usize = MIN_CREDIT_BYTES / KEY_ENTRY_BYTES;
 /// The interval between two checks of a socket that is not read until its client stalls or headroom is freed.
 pub(crate) const INPUT_POLL: Duration = Duration::from_millis(2);
-/// The longest time that a large value or reply waits for memory.
+/// The longest single wait for memory: that of a large value, of a reply, or of the entries of many keys.
 pub const MAX_VALUE_WAIT_MS: u64 = 30_000;
 
 /// The memory in transit that one tick may add before further clients wait, as a fraction of `maxmemory` and at least.

@@ -13,7 +13,7 @@
 //! - The holder of the pass for replies needs no further input, so the two holders never wait for each other.
 //! - Waiters do not wait for each other: if their own requests hold the headroom, the oldest goes first.
 //! - A client that stalls loses its pass.
-//! - A pass for the entries of keys does not cover the reply, which may not fit. A holder that must wait again loses it.
+//! - A pass for the entries of keys covers no reply of more than twice their size. Its holder loses it to wait for that.
 //! - A client is in the queue at most once for its input, once for a reply, and once per command on another shard.
 //! - The stream from a primary needs no credit.
 
