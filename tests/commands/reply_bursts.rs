@@ -15,7 +15,7 @@ const WARM_BYTES: usize = 12_000;
 /// Well below the time after which a client that does not read may be closed.
 const READ_DELAY: Duration = Duration::from_millis(150);
 
-/// Each client reads the warm values between two of its own, which are cold unless they are empty. A PING follows.
+/// Each client reads the warm values between two cold ones of its own, unless `own_bytes` is 0. A PING follows.
 fn read_in_bursts(shards: usize, own_bytes: usize) {
     let Some(container) = Container::new(128 << 20) else { return skip("unshare cannot create a mount namespace") };
     let args = format!("--shards {shards} --shards-balance no --maxmemory 8mb --tier-dir . --tier-size 1gb");
@@ -31,8 +31,8 @@ fn read_in_bursts(shards: usize, own_bytes: usize) {
     (0..WARM_KEYS).for_each(|key| set(&mut conn, key));
     conn.ok("DEBUG TIER-FAULTS 10000 0 0");
 
-    let keys =
-        |client: usize| [WARM_KEYS + client].into_iter().chain(0..WARM_KEYS).chain([WARM_KEYS + CLIENTS + client]);
+    let own = |number: usize| Some(WARM_KEYS + number).filter(|_| own_bytes > 0).into_iter();
+    let keys = |client: usize| own(client).chain(0..WARM_KEYS).chain(own(CLIENTS + client));
     for _ in 0..BURSTS {
         // A Unix socket has a small buffer, so the replies wait in the node.
         let mut readers = Vec::from_iter((0..CLIENTS).map(|_| Conn::open_unix(&server.unix_socket()).unwrap()));
