@@ -127,12 +127,20 @@ impl Node {
         self.server = None;
         if !matches!(self.kind, Kind::Basalt(_)) {
             self.wait_for_free_ports();
+            self.remove_io_driver();
         }
         let launch = if self.is_sentinel { self.kind.launch_sentinel() } else { self.kind.launch().bare() };
         self.server = Some(launch.port(self.port).again(&self.dir, &self.file).start());
         if self.is_sentinel {
             // On a busy machine a Sentinel may stall for 2 s, and would then stay in tilt mode for 30 s.
             self.conn().ok("SENTINEL DEBUG TILT-PERIOD 1000");
+        }
+    }
+
+    /// `CONFIG REWRITE` stores the driver that `BASALT_TEST_IO_DRIVER` selects, and Redis refuses that directive.
+    fn remove_io_driver(&self) {
+        if let Ok(driver) = std::env::var("BASALT_TEST_IO_DRIVER") {
+            self.write_file(&self.config_file().replace(&format!("io-driver {driver}\n"), ""));
         }
     }
 
