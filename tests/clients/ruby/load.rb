@@ -26,6 +26,13 @@ def lock(redis, key)
   redis.eval(UNLOCK, [key], ["me"])
 end
 
+# A subscriber ignores the client's timeout. Here 0 means no limit.
+def listen(redis, name)
+  redis.subscribe_with_timeout(TIMEOUTS ? 2 : 0, "#{PREFIX}news") do |on|
+    on.message { |_, text| print "#{name} ok #{text}\n" }
+  end
+end
+
 # Returns the value to report, or nil.
 def step(redis, name, round)
   key = PREFIX + name
@@ -34,7 +41,7 @@ def step(redis, name, round)
   when "lock" then lock(redis, "#{key}.#{round}") && round
   when "pop" then redis.blpop(key, timeout: TIMEOUTS ? 1 : 30)&.last
   when "publish" then redis.publish(key, "hello")
-  when "subscribe" then redis.subscribe("#{PREFIX}news") { |on| on.message { |_, text| print "#{name} ok #{text}\n" } }
+  when "subscribe" then listen(redis, name)
   end
 end
 
