@@ -218,8 +218,11 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     assert!(conn.ok("SENTINEL get-master-addr-by-name other").is_nil());
     assert!(field(&conn.ok("SENTINEL masters").items()[0], "flags").contains("o_down"));
     assert!(conn.ok("INFO").text().contains("status=odown"));
-    assert_eq!(conn.cmd("PING"), pong());
     assert!(closes_on(sentinel(&group, old), &["HELLO", "3"]));
+    let mut redisson = sentinel(&group, old);
+    assert_eq!(redisson.cmd("PING"), pong());
+    assert_error(redisson.cmd("SENTINEL get-master-addr-by-name g"), "NOQUORUM");
+    assert_error(redisson.cmd("SENTINEL sentinels g"), "NOQUORUM");
 
     let new = group.primary_among(&group.others(old));
     group.network().heal();
@@ -295,7 +298,7 @@ fn connections_requests_and_subscriptions_are_limited() {
     let mut conns: Vec<Conn> = (0..8).map(|_| sentinel(&group, 0)).collect();
     conns.iter_mut().for_each(|conn| assert_eq!(conn.cmd("PING"), pong()));
     assert_error(sentinel(&group, 0).read().unwrap(), "max number of clients");
-    assert_eq!(named_port(&mut conns[7]), None);
+    assert_error(conns[0].cmd("SENTINEL get-master-addr-by-name g"), "NOQUORUM");
 
     let channels: Vec<String> = (0..129).map(|number| number.to_string()).collect();
     assert_error(conns[0].cmd(&format!("SUBSCRIBE {}", channels.join(" "))), "at most 128 subscriptions");

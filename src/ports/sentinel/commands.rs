@@ -125,7 +125,7 @@ impl Sentinel {
         }
         match name {
             _ if self.sends_away(env, session, name, args) => return Ok(Step::Quit),
-            "ping" => ping(args, only_listens, out)?,
+            "ping" => ping(session, args, only_listens, out)?,
             "hello" => hello(env, session, args, out)?,
             "auth" => auth(env, session, args).map(|()| out.ok())?,
             "reset" => {
@@ -171,7 +171,7 @@ impl Sentinel {
             }
             _ => false,
         };
-        is_discovery && session.subscriptions() == 0 && self.topology.is_cut_off()
+        is_discovery && !session.is_long_lived() && self.topology.is_cut_off()
     }
 
     /// Runs COMMAND, whose reply can be a thousand times as long as the request.

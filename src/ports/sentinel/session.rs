@@ -32,6 +32,7 @@ pub(super) struct Session {
     pub user: Option<String>,
     channels: BTreeSet<Vec<u8>>,
     patterns: BTreeSet<Vec<u8>>,
+    has_pinged: bool,
     /// The primary whose address the client got last before it subscribed.
     pub named_primary: Option<String>,
     /// The port has no keys, so these settings are only reported back.
@@ -55,6 +56,7 @@ impl Session {
             user: None,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
+            has_pinged: false,
             named_primary: None,
             tracking: None,
             reply_mode: ReplyMode::On,
@@ -72,6 +74,11 @@ impl Session {
 
     pub(super) fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
+    }
+
+    /// Whether the client maintains this connection, and would come back to this member after a close.
+    pub(super) fn is_long_lived(&self) -> bool {
+        self.has_pinged || self.subscriptions() > 0
     }
 
     /// Whether the client listens to one Sentinel at a time, and needs a close to choose another. rueidis does, and is
@@ -218,7 +225,8 @@ fn set_tracking(session: &mut Session, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-pub(super) fn ping(args: &Args<'_>, only_listens: bool, out: &mut Writer<'_>) -> Outcome {
+pub(super) fn ping(session: &mut Session, args: &Args<'_>, only_listens: bool, out: &mut Writer<'_>) -> Outcome {
+    session.has_pinged = true;
     match args.opt(1) {
         _ if args.len() > 2 => return Err(Error::arity("ping")),
         text if only_listens => {
