@@ -26,11 +26,11 @@ def lock(redis, key)
   redis.eval(UNLOCK, [key], ["me"])
 end
 
-# A subscriber ignores the client's timeout. Here 0 means no limit.
+# A subscriber ignores the client's timeout.
 def listen(redis, name)
-  redis.subscribe_with_timeout(TIMEOUTS ? 2 : 0, "#{PREFIX}news") do |on|
-    on.message { |_, text| print "#{name} ok #{text}\n" }
-  end
+  channel = "#{PREFIX}news"
+  report = proc { |on| on.message { |_, text| print "#{name} ok #{text}\n" } }
+  TIMEOUTS ? redis.subscribe_with_timeout(2, channel, &report) : redis.subscribe(channel, &report)
 end
 
 # Returns the value to report, or nil.

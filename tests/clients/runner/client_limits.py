@@ -172,6 +172,13 @@ LIMITS = {
         remedy="There is no setting. Create a new client after repeated timeouts.",
         ends_with_timeouts=False,
     ),
+    "redis-rb-frozen": Limit(
+        "redis-rb/cluster/.*",
+        "freeze",
+        source="Cluster#try_send reloads the slots only after MOVED or a refused connection, and not after a timeout.",
+        remedy="After repeated timeouts, create a new client without that node.",
+        ends_with_timeouts=False,
+    ),
     "redis-py-subscriber": Limit(
         "redis-py/cluster/subscribe",
         "rolling-restart|kill|cut-off|remove-group|series",
