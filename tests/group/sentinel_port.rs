@@ -223,6 +223,7 @@ fn a_member_without_a_majority_sends_clients_to_the_next_sentinel() {
     assert_eq!(redisson.cmd("PING"), pong());
     assert_error(redisson.cmd("SENTINEL get-master-addr-by-name g"), "NOQUORUM");
     assert_error(redisson.cmd("SENTINEL sentinels g"), "NOQUORUM");
+    assert!(closes_on(redisson, &["HELLO", "3"]));
 
     let new = group.primary_among(&group.others(old));
     group.network().heal();

@@ -167,11 +167,11 @@ impl Sentinel {
             // A script that starts the members in turn may wait for each one. PING must pass for liveness probes.
             "hello" => !self.topology.is_forming(),
             "sentinel|get-master-addr-by-name" | "sentinel|get-primary-addr-by-name" | "sentinel|sentinels" => {
-                args.opt(2) == Some(env.status.name.as_bytes())
+                args.opt(2) == Some(env.status.name.as_bytes()) && !session.has_pinged
             }
             _ => false,
         };
-        is_discovery && !session.is_long_lived() && self.topology.is_cut_off()
+        is_discovery && session.subscriptions() == 0 && self.topology.is_cut_off()
     }
 
     /// Runs COMMAND, whose reply can be a thousand times as long as the request.

@@ -9,8 +9,8 @@
 //! - So does SENTINEL GET-MASTER-ADDR-BY-NAME. Jedis and Redisson would follow a stale address, and Predis and redis-rb
 //!   would pass an error on.
 //! - So does SENTINEL SENTINELS. Redisson would forget the members flagged as down, and node-redis would stay here.
-//! - A client that has sent PING or subscribes gets an error in place of these closes. Redisson would repeat its query
-//!   here for 8 s.
+//! - A client that has sent PING or subscribes gets an error for these two queries. Redisson would repeat them here for
+//!   8 s after a close.
 //! - SENTINEL MASTERS answers, with the flags that redis-py checks.
 //! - Subscribers stay, unless they need a close to move on. After a close Jedis sleeps for 5 s, and node-redis gives up
 //!   after 16 s, so both could miss the return of the majority.

@@ -32,7 +32,8 @@ pub(super) struct Session {
     pub user: Option<String>,
     channels: BTreeSet<Vec<u8>>,
     patterns: BTreeSet<Vec<u8>>,
-    has_pinged: bool,
+    /// Such a client maintains its connection, and would repeat a query on this member after a close.
+    pub has_pinged: bool,
     /// The primary whose address the client got last before it subscribed.
     pub named_primary: Option<String>,
     /// The port has no keys, so these settings are only reported back.
@@ -74,11 +75,6 @@ impl Session {
 
     pub(super) fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len()
-    }
-
-    /// Whether the client maintains this connection, and would come back to this member after a close.
-    pub(super) fn is_long_lived(&self) -> bool {
-        self.has_pinged || self.subscriptions() > 0
     }
 
     /// Whether the client listens to one Sentinel at a time, and needs a close to choose another. rueidis does, and is
