@@ -38,6 +38,8 @@ pub(crate) struct Origin {
     pub heavy: bool,
     /// Whether the command has waited for the credit for its reply, and so is not dropped again.
     pub has_credit: bool,
+    /// Whether an earlier run of the command has counted its keyspace hits and misses.
+    pub has_counted_lookups: bool,
     pub routing: Routing,
 }
 
@@ -222,6 +224,7 @@ mod tests {
             from_primary: false,
             heavy: false,
             has_credit: false,
+            has_counted_lookups: false,
         };
         let frames: [&[u8]; 2] = [b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n12\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nb\r\n"];
         let mut large = OwnedArgs::from_iter(["SET", "c"]);

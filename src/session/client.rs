@@ -532,6 +532,7 @@ impl Client {
             from_primary: self.session.modes.from_primary,
             heavy: self.is_heavy(),
             has_credit: false,
+            has_counted_lookups: false,
         }
     }
 

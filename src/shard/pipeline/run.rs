@@ -116,11 +116,17 @@ impl Shard {
 
     /// Returns the hits and misses so far, including those on borrowed keys.
     #[inline(always)]
-    fn lookups(&mut self, call: &Call) -> Stats {
+    pub(in crate::shard) fn lookups(&mut self, call: &Call) -> Stats {
         if call.visiting {
             self.data.absorb_borrowed_stats();
         }
         self.data.keyspace().stats()
+    }
+
+    #[cold]
+    pub(in crate::shard) fn forget_lookups_since(&mut self, call: &Call, earlier: Stats) {
+        self.lookups(call);
+        self.data.keyspace_mut().forget_lookups_since(earlier);
     }
 
     /// Runs a data command over this shard's keys.
@@ -176,8 +182,7 @@ impl Shard {
         let mut reply_bytes = out.len() - bytes_before;
         if overflow == Overflow::Headroom && call.may_wait {
             reply_bytes = out.dropped_bytes();
-            self.lookups(call);
-            self.data.keyspace_mut().forget_lookups_since(lookups_before);
+            self.forget_lookups_since(call, lookups_before);
         }
         let reply_bytes = u32::try_from(reply_bytes).unwrap_or(u32::MAX);
         if needs_admission {

@@ -4,7 +4,7 @@ use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::bundle::{Unit, UnitKind};
+use super::bundle::{Cut, Unit, UnitKind};
 use super::deferred::DeferredRead;
 use super::joining::Joiner;
 use super::{Bundle, Sequenced};
@@ -164,7 +164,9 @@ impl Responder<'_> {
         if is_dropped {
             // A transaction measures the reply without a copy of the values.
             let args = bundle.args(unit.commands.start);
-            let command = (unit.origin, bundle.entries[unit.commands.start].id, &args);
+            let entry = &bundle.entries[unit.commands.start];
+            let origin = Origin { has_counted_lookups: matches!(entry.cut, Cut::Split { .. }), ..unit.origin };
+            let command = (origin, entry.id, &args);
             let dropped = Dropped { bytes: args.len() * KEY_ENTRY_BYTES };
             return self.client_memory.retry_with_credit(self.env, client, command, Need::EntriesInFlight, dropped);
         }

@@ -239,6 +239,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
         from_primary: call.applied,
         heavy: client.is_heavy(),
         has_credit: false,
+        has_counted_lookups: false,
         routing: call.routing,
     }
 }

@@ -106,7 +106,12 @@ impl Shard {
             if let Some(call) = Call::of_request(&self.env.commands, request, true) {
                 let call = Call { blocks: true, may_wait: self.dispatch.is_repeatable(call.id), ..call };
                 let args = batch.args(request);
-                if let Err(dropped) = self.execute_blocking(io, client, &call, &args) {
+                let lookups_before = request.origin.has_counted_lookups.then(|| self.lookups(&call));
+                let outcome = self.execute_blocking(io, client, &call, &args);
+                if let Some(earlier) = lookups_before {
+                    self.forget_lookups_since(&call, earlier);
+                }
+                if let Err(dropped) = outcome {
                     let command = (request.origin, call.id, &args);
                     return self.client_memory.retry_with_credit(&self.env, client, command, Need::InFlight, dropped);
                 }

@@ -440,6 +440,7 @@ pub(crate) fn origin(number: u32, database: u16) -> Origin {
         from_primary: true,
         heavy: false,
         has_credit: false,
+        has_counted_lookups: false,
     }
 }
 
