@@ -13,13 +13,17 @@ use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
-use super::{address_space, sys};
+use super::{address_space, memory, sys};
 
 /// The time between two readings. It bounds how long a node keeps its size after `docker update`.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const UNLIMITED: u64 = u64::MAX;
 
-static LIMIT_BYTES: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(read_own_limit().unwrap_or(UNLIMITED)));
+static LIMIT_BYTES: LazyLock<AtomicU64> = LazyLock::new(|| {
+    let bytes = read_own_limit().unwrap_or(UNLIMITED);
+    memory::set_limit(bytes);
+    AtomicU64::new(bytes)
+});
 static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(sys::total_system_bytes);
 static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
 
@@ -47,6 +51,7 @@ pub(crate) fn refresh() {
     if let Ok(bytes) = read_own_limit()
         && LIMIT_BYTES.swap(bytes, Ordering::Relaxed) != bytes
     {
+        memory::set_limit(bytes);
         HAS_CHANGED.store(true, Ordering::Release);
     }
 }

@@ -35,6 +35,11 @@ const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
 /// Blocks of these sizes share pages of 512 KiB or 4 MiB, which are rarely empty. Larger blocks have a page each.
 pub(crate) const LARGE_BLOCK_BYTES: Range<usize> = 16 << 10..(512 << 10) + 1;
 
+/// A growing block of more than this fraction of a container is moved in steps, so that it is never resident twice.
+const STEPWISE_MOVE_DIVISOR: u64 = 64;
+const MOVE_STEP_BYTES: usize = 1 << 20;
+static MAX_COPIED_BLOCK_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+
 /// A page is sparse if at most this percentage of its blocks is in use. This bounds what compaction leaves unused.
 const SPARSE_PERCENT: usize = 90;
 /// The percentage under pressure. A tenth of the data would be most of a small container's margin.
@@ -217,6 +222,8 @@ unsafe impl GlobalAlloc for Counting {
         let moved = unsafe {
             if USE_SYSTEM_ALLOCATOR {
                 System.realloc(block, layout, new_size)
+            } else if plain && is_moved_in_steps(layout.size(), new_size) {
+                move_in_steps(block, layout.size(), new_size)
             } else if plain {
                 mi_realloc(block, new_size)
             } else {
@@ -227,6 +234,42 @@ unsafe impl GlobalAlloc for Counting {
             return after_failed_resize(block, layout.size(), new_size);
         }
         adjust(good_size(new_size) as i64 - good_size(layout.size()) as i64);
+        moved
+    }
+}
+
+/// Tells the allocator the container's memory limit. It cannot ask, because reading the limit allocates.
+pub(super) fn set_limit(bytes: u64) {
+    MAX_COPIED_BLOCK_BYTES.store((bytes / STEPWISE_MOVE_DIVISOR) as usize, Ordering::Relaxed);
+}
+
+#[inline]
+fn is_moved_in_steps(old_bytes: usize, new_bytes: usize) -> bool {
+    old_bytes > MAX_COPIED_BLOCK_BYTES.load(Ordering::Relaxed) && new_bytes > good_size(old_bytes)
+}
+
+/// Grows a block like `mi_realloc`, but returns each old page to the operating system once it is copied. mimalloc would
+/// keep them all resident for a second, while the new block fills.
+///
+/// # Safety
+/// `block` is a block of mimalloc with `old_bytes`, which are fewer than `new_bytes`. The caller gives it up on success.
+#[cold]
+unsafe fn move_in_steps(block: *mut u8, old_bytes: usize, new_bytes: usize) -> *mut u8 {
+    // SAFETY: each step lies within both blocks, and is not read after it has been discarded.
+    unsafe {
+        let moved = mi_malloc(new_bytes);
+        if moved.is_null() {
+            return moved;
+        }
+        let mut start = 0;
+        while start < old_bytes {
+            // A page that two steps share would stay resident.
+            let end = old_bytes.min((block.addr() + start + 1).next_multiple_of(MOVE_STEP_BYTES) - block.addr());
+            block.add(start).copy_to_nonoverlapping(moved.add(start), end - start);
+            sys::discard(block.addr() + start..block.addr() + end);
+            start = end;
+        }
+        mi_free(block);
         moved
     }
 }
@@ -537,6 +580,7 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
     fn mi_arena_area(arena: *mut u8, bytes: *mut usize) -> *mut u8;
     fn mi_malloc(bytes: usize) -> *mut u8;
+    fn mi_free(block: *mut u8);
     fn mi_zalloc(bytes: usize) -> *mut u8;
     fn mi_realloc(block: *mut u8, bytes: usize) -> *mut u8;
 }
@@ -575,6 +619,21 @@ pub mod tests {
         assert_eq!(after_failed_resize(block, 1024, 256), block);
         assert_eq!(thread_bytes(), before - 768);
         adjust(768);
+    }
+
+    #[test]
+    fn a_block_that_moves_in_steps_keeps_its_content() {
+        for bytes in [100, MOVE_STEP_BYTES, 3 * MOVE_STEP_BYTES + 5] {
+            let content = Vec::from_iter((0..bytes).map(|index| (index % 251) as u8));
+            // SAFETY: the block has the content's length, and the larger one is freed after it has been read.
+            unsafe {
+                let block = mi_malloc(bytes);
+                block.copy_from_nonoverlapping(content.as_ptr(), bytes);
+                let moved = move_in_steps(block, bytes, 2 * bytes);
+                assert!(std::slice::from_raw_parts(moved, bytes) == content);
+                mi_free(moved);
+            }
+        }
     }
 
     #[test]

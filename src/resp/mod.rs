@@ -34,4 +34,4 @@ pub use output::{Mark, Out, SMALL_REPLY_BYTES};
 #[cfg(any(test, fuzzing))]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Position, Proto, Writer, write_command};
-pub(crate) use writer::{auth_command, write_bulk};
+pub(crate) use writer::{BULK_FRAME_BYTES, auth_command, write_bulk};

@@ -20,7 +20,7 @@ use crate::types::numbers::as_integer;
 pub const ATTACH_MIN_BYTES: usize = 16 * 1024;
 
 /// The most bytes that a bulk string adds to its content, with room for the header of the next value.
-pub(super) const BULK_FRAME_BYTES: usize = 32;
+pub(crate) const BULK_FRAME_BYTES: usize = 32;
 
 /// The protocol version a client speaks (HELLO).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,12 @@
-//! Long replies that their clients or the SSD tier hold up may fill the headroom, and all still arrive.
+//! Long replies that their clients or the SSD tier hold up may fill the headroom, and all still arrive. A reply that
+//! cannot fit costs only its own client.
 
 use std::time::Duration;
 
 use crate::commands::tier::move_to_disk;
 use crate::common::conn::encode;
 use crate::common::container::Container;
-use crate::common::{Conn, Launch, Rng, info_number, skip};
+use crate::common::{Conn, Launch, Rng, info_number, proc, skip};
 
 const CLIENTS: usize = 80;
 const BURSTS: usize = 3;
@@ -56,6 +57,7 @@ fn read_in_bursts(shards: usize, own_bytes: usize) {
         });
     }
     assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
+    assert_eq!(info_number(&mut conn, "keyspace_hits") as usize, BURSTS * CLIENTS * keys(0).count());
     assert!(!server.log().contains("has waited for memory"));
 }
 
@@ -72,4 +74,28 @@ fn short_cold_values_do_not_double_the_replies() {
 #[test]
 fn fetches_continue_while_their_replies_fill_the_headroom() {
     [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, 200_000));
+}
+
+#[test]
+fn parts_that_grow_on_several_shards_stay_within_the_container() {
+    const LIMIT: u64 = 128 << 20;
+    let Some(container) = Container::new(LIMIT) else { return skip("unshare cannot create a mount namespace") };
+    let mget = |keys: usize| {
+        encode(&Vec::from_iter(["MGET".to_owned()].into_iter().chain((0..keys).map(|key| format!("k{}", key % 500)))))
+    };
+    let block = |commands: Vec<u8>| [encode(&["MULTI"]), commands, encode(&["EXEC"])].concat();
+    for keys in [50_000, 65_000, 80_000, 110_000] {
+        let requests = [(mget(keys), 1), (block(mget(keys)), 3), (block(mget(100).repeat(keys / 100)), keys / 100 + 2)];
+        for (request, replies) in requests {
+            let server = container.start(&["--shards", "4", "--shards-balance", "no", "--maxmemory", "16mb"]);
+            let (mut conn, mut reader) = (server.conn(), server.conn());
+            (0..500).for_each(|key| _ = conn.ok(&format!("SET k{key} {}", "v".repeat(1000))));
+            reader.send_raw(&request).unwrap();
+            let is_answered = (0..replies).all(|_| reader.read().is_ok_and(|reply| !reply.is_error()));
+            assert!(is_answered || (keys, replies) != (50_000, 1), "a reply that fits was refused");
+            let peak = proc::peak_anonymous_rss(server.pid());
+            assert!(peak < LIMIT, "{keys} keys in {replies} commands took {} MiB", peak >> 20);
+            assert_eq!(conn.ok("GET k0").bytes().len(), 1000);
+        }
+    }
 }

@@ -189,7 +189,9 @@ impl Shard {
         self.dispatch.max_reply_bytes = progress.unit_limit;
         self.data.log_mut().begin_block(take(&mut progress.unit_writes));
         let piece = if is_split {
-            self.run_split(&call, &args, fragments, hashes, bundle.participants.len(), output)
+            let droppable_after = droppable_after(&args, output, progress.first_piece);
+            let share = (droppable_after, bundle.participants.len());
+            self.run_split(&call, &args, fragments, hashes, share, output)
         } else {
             let call = Call { hash: Some(hashes[0]), ..call };
             self.run_or_defer_read(&call, &args, output)
@@ -221,19 +223,13 @@ impl Shard {
         args: &Args<'_>,
         fragments: &[Fragment],
         hashes: &[KeyHash],
-        parts: usize,
+        (droppable_after, parts): (Mark, usize),
         output: &mut Output,
     ) -> Piece {
         let Some(split) = self.dispatch.split(call.id) else { unreachable!("the command was split") };
         let Output { replies, pieces, .. } = output;
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let mut changed = false;
-        // Small parts of many units can fill the headroom too, so the size counts from the start of the output. But a
-        // command with many keys has credit for them, and its transaction would take more than a reply within that.
-        let mut droppable_after = Mark::default();
-        if args.len() > FEW_ARGUMENTS {
-            droppable_after.bytes = replies.end().bytes + fragments.len() * KEY_ENTRY_BYTES / 2;
-        }
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
             let out = out.droppable_after(call.may_wait.then_some(droppable_after)).one_of(parts);
             changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
@@ -273,4 +269,17 @@ impl Shard {
             self.remember_reads(io, call, args, Reader::new(bundle.sender, unit.socket(), sequence()));
         }
     }
+}
+
+/// Returns where a split command's reply begins to count as large, given its first piece in the part's output.
+///
+/// Small parts of many units can fill the headroom too, so the size counts from the start of the output. But a command
+/// with many keys has credit for each, and its transaction would take more than a reply within that.
+#[inline]
+fn droppable_after(args: &Args<'_>, output: &Output, first_piece: usize) -> Mark {
+    if args.len() <= FEW_ARGUMENTS {
+        return Mark::default();
+    }
+    let keys = output.pieces.len() - first_piece + FRAGMENTS_PER_STEP;
+    Mark { bytes: output.start_of(first_piece).bytes + keys * KEY_ENTRY_BYTES / 2, attached: 0 }
 }

@@ -12,7 +12,7 @@ use crate::base::transit::{Headroom, Transit, capacity_of};
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::keyspace::KeyCopy;
-use crate::resp::{Mark, Out, Overflow, Proto, SMALL_REPLY_BYTES, Writer};
+use crate::resp::{BULK_FRAME_BYTES, Mark, Out, Overflow, Proto, SMALL_REPLY_BYTES, Writer};
 use crate::session::batch::Response;
 use crate::shard::limits::{KEY_ENTRY_BYTES, MIN_CREDIT_BYTES};
 use crate::shard::pipeline::Dispatch;
@@ -193,7 +193,8 @@ impl Joiner {
             let mut sum = Sum::default();
             match bundle.entries[command].cut {
                 Cut::Whole { owner } => {
-                    self.readers[usize::from(owner)].join_piece(&mut sum, Some(out), &mut self.unit_writes)
+                    let out = (!out.is_incomplete()).then_some(&mut *out);
+                    self.readers[usize::from(owner)].join_piece(&mut sum, out, &mut self.unit_writes)
                 }
                 Cut::Split { keys } => {
                     let keys = self.key..self.key + keys as usize;
@@ -228,20 +229,21 @@ impl Joiner {
         let Some(split) = dispatch.split(bundle.entries[command].id) else { unreachable!("the command was split") };
         let args = bundle.args(command);
         let has_values = split.combine == Combine::Values;
-        split.begin_reply(&mut Writer::new(out, unit.origin.proto), &args);
         let owners = bundle.owners[keys].iter().map(|owner| usize::from(*owner));
-        if self.has_large_replies && has_values {
-            let bytes = owners.clone().map(|owner| self.readers[owner].measure_piece()).sum();
+        if self.has_large_replies {
+            let bytes = owners.clone().filter(|_| has_values).map(|owner| self.readers[owner].measure_piece()).sum();
             if unit.may_wait && !has_room_to_join(bytes, owners.len()) {
                 rare_path!("a joined reply is dropped");
                 out.omit_rest();
             }
-            // A buffer that doubles would take up to twice the memory.
-            out.try_reserve(bytes);
+            // A header would double a full buffer without a check, and later values would fill it.
+            out.try_reserve(bytes + BULK_FRAME_BYTES);
         }
+        split.begin_reply(&mut Writer::new(out, unit.origin.proto), &args);
+        let copies_values = has_values && !out.is_incomplete();
         let mut sum = Sum::default();
         for owner in owners {
-            self.readers[owner].join_piece(&mut sum, has_values.then_some(&mut *out), &mut self.unit_writes);
+            self.readers[owner].join_piece(&mut sum, copies_values.then_some(&mut *out), &mut self.unit_writes);
         }
         split.end_reply(&mut Writer::new(out, unit.origin.proto), sum.count);
         if sum.changed && bundle.is_logged {

@@ -153,9 +153,13 @@ impl Output {
     #[cold]
     pub(super) fn empty_pieces_from(&mut self, first: usize) {
         rare_path!("a unit's reply does not fit");
-        let start = self.pieces[..first].last().map(|piece| piece.end).unwrap_or_default();
+        let start = self.start_of(first);
         self.replies.truncate(start);
         self.pieces[first..].iter_mut().for_each(|piece| piece.end = start);
+    }
+
+    pub(super) fn start_of(&self, piece: usize) -> Mark {
+        self.pieces[..piece].last().map(|before| before.end).unwrap_or_default()
     }
 
     /// Empties the output, and frees its buffers if they have grown large.
