@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
 
-use super::resident::Meter;
+use super::resident::Resident;
 use super::slab;
 use super::sys::{self, fatal};
 
@@ -436,7 +436,7 @@ pub fn peak_bytes() -> usize {
 
 /// Returns the resident set size of the process, from `/proc/self/statm`.
 pub fn resident_bytes() -> std::io::Result<usize> {
-    Ok(Meter::open()?.read()?.total_bytes)
+    Ok(Resident::now()?.total_bytes)
 }
 
 /// Returns the net allocated bytes of each per-thread counter, for MEMORY MALLOC-STATS.

@@ -10,7 +10,8 @@ use std::sync::{Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::{huge_pages, margin, memory, sys};
+use super::margin::{self, Margin};
+use super::{huge_pages, memory, sys};
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for which [`note_shortage`] has an effect.
@@ -31,6 +32,12 @@ pub(crate) struct Resident {
     pub total_bytes: usize,
     /// The part that is not mapped from files, such as the program.
     pub anonymous_bytes: usize,
+}
+
+impl Resident {
+    pub(crate) fn now() -> io::Result<Resident> {
+        Meter::open()?.read()
+    }
 }
 
 /// The open file `/proc/self/statm`. Reading it takes about a microsecond.
@@ -87,6 +94,15 @@ pub(crate) fn note_shortage() {
         }
     };
     *shortage = Some(Shortage { noted: Instant::now(), usual_purge_delay_ms });
+}
+
+/// Notes a shortage if resident memory has reached the margin. This is for work that frees much within one tick.
+pub(crate) fn check_for_shortage() {
+    let margin = Margin::now();
+    let is_short = |now: Resident| now.total_bytes + margin.measured_kernel_bytes > margin.max_data_bytes();
+    if Resident::now().is_ok_and(is_short) {
+        note_shortage();
+    }
 }
 
 fn review_shortage() {

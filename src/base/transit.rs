@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::margin::{self, Margin};
 use super::memory::{self, good_size};
-use super::resident::Meter;
+use super::resident::Resident;
 use super::{cgroup, swarm};
 
 /// The fraction of the limit by which small requests may exceed the headroom. The oldest waiter may take more.
@@ -326,7 +326,7 @@ fn has_room_for(Work { bytes, transit_bytes, overhead_bytes }: Work) -> bool {
     let reserve = if is_admitted { Margin::now().measured_kernel_bytes } else { margin::FIXED_BYTES };
     let fits =
         |taken: usize| taken + reserve.max(overhead_bytes) + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
-    let fits_resident = || fits(Meter::open().and_then(|meter| meter.read()).map_or(0, |now| now.anonymous_bytes));
+    let fits_resident = || fits(Resident::now().map_or(0, |now| now.anonymous_bytes));
     let fits_after_release = || {
         memory::release();
         fits_resident()

@@ -498,7 +498,7 @@ fn repeated_keys_and_members_count_once() {
 fn a_block_may_edit_more_cold_data_than_the_container_holds() {
     const VALUES: usize = 400;
     const VALUE_BYTES: usize = 900_000;
-    let Some(group) = ControlGroup::new(160 << 20) else { return };
+    let Some(group) = ControlGroup::new(112 << 20) else { return };
     let launch = group.launch();
     let args = format!("--shards 1 --maxmemory 64mb --tier-dir {} --tier-size 2gb", launch.dir().display());
     let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();

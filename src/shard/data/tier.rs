@@ -18,7 +18,7 @@ use super::eviction::Evictor;
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
-use crate::base::{clock, memory};
+use crate::base::{clock, memory, resident};
 use crate::commands::{Ctx, Error};
 use crate::config::Config;
 use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
@@ -356,6 +356,8 @@ impl Data {
             && self.keyspace.tiering.spiller.has_candidates()
             && tier.is_above_limit()
         {
+            // The pages of spilled values stay resident, and the next values may take others.
+            resident::check_for_shortage();
             let is_queue_full = !tier.queue.takes_writes();
             if is_queue_full && !tier::is_memory_nearly_full() {
                 break;
