@@ -2,29 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::root;
-
-/// The folders that hold documents. Walking only these skips build output, and works in a source archive without git.
-const FOLDERS: [&str; 5] = [".github", "bench", "deploy", "src", "tests"];
+use super::{files, root};
 
 fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
-}
-
-fn documents() -> Vec<PathBuf> {
-    let entries = |folder: &Path| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
-    let mut found: Vec<PathBuf> = entries(root()).filter(|path| is_markdown(path)).collect();
-    let mut pending = FOLDERS.map(|folder| root().join(folder)).to_vec();
-    while let Some(path) = pending.pop() {
-        if path.is_dir() {
-            pending.extend(entries(&path));
-        } else if is_markdown(&path) {
-            found.push(path);
-        }
-    }
-    found
 }
 
 /// Returns the lines outside fenced code blocks.
@@ -71,7 +54,7 @@ fn resolves(document: &Path, target: &str) -> bool {
 #[test]
 fn every_relative_link_resolves() {
     let mut broken = Vec::new();
-    for document in documents() {
+    for document in files().into_iter().filter(|path| is_markdown(path)) {
         let text = fs::read_to_string(&document).expect("a document");
         for target in link_targets(&text) {
             if !target.contains(':') && !resolves(&document, target) {

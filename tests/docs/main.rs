@@ -26,6 +26,21 @@ fn read(file: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(root().join(file)).expect("a file")).into_owned()
 }
 
+/// Returns the repository's files. Walking only its own folders skips build output, and needs no git.
+fn files() -> Vec<PathBuf> {
+    let entries = |folder: &Path| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let mut found: Vec<PathBuf> = entries(root()).filter(|path| path.is_file()).collect();
+    let mut pending = [".github", "bench", "deploy", "src", "tests"].map(|folder| root().join(folder)).to_vec();
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(entries(&path));
+        } else {
+            found.push(path);
+        }
+    }
+    found
+}
+
 /// `text` with `content` between the markers `<!-- name -->` and `<!-- /name -->`.
 fn with_part(text: &str, name: &str, content: &str) -> Result<String, String> {
     let (open, close) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));

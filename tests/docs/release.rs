@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use super::{read, root};
+use super::{files, read, root};
 
 #[test]
 fn the_image_and_the_workflow_use_the_pinned_compiler() {
@@ -12,6 +12,17 @@ fn the_image_and_the_workflow_use_the_pinned_compiler() {
     for file in ["deploy/container/Dockerfile", ".github/workflows/release.yml"] {
         assert!(read(file).contains(&format!("rust:{pinned}-bookworm\n")), "{file} does not use Rust {pinned}");
     }
+}
+
+/// `cargo install --git` searches all folders that are not hidden, and asks for a name if it finds a second package.
+#[test]
+fn an_install_from_git_finds_one_package() {
+    let mut manifests = files();
+    manifests.retain(|path| {
+        let path = path.strip_prefix(root()).expect("a file of the repository");
+        path.ends_with("Cargo.toml") && !path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
+    });
+    assert_eq!(manifests, [root().join("Cargo.toml")]);
 }
 
 #[test]

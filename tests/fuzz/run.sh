@@ -7,6 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
+package=tests/fuzz/.package
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
 host=$(rustc -vV | sed -n 's/^host: //p')
 programs=$work/$host/debug
@@ -20,10 +21,10 @@ usage() {
 
 build() {
     # The targets use the same versions of all dependencies as the server.
-    [ tests/fuzz/Cargo.lock -nt Cargo.lock ] || cp Cargo.lock tests/fuzz/
+    [ $package/Cargo.lock -nt Cargo.lock ] || cp Cargo.lock $package/
     # CFLAGS puts Lua under the sanitizer. Shared generics would come from dependencies that are not optimised.
     RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zshare-generics=off CFLAGS="-fsanitize=address -fno-omit-frame-pointer" \
-        cargo fuzz build --dev --fuzz-dir tests/fuzz --target "$host" --target-dir "$work"
+        cargo fuzz build --dev --fuzz-dir $package --target "$host" --target-dir "$work"
 }
 
 check_sanitizer() {
