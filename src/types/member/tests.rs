@@ -51,16 +51,17 @@ fn a_value_of_the_same_size_class_is_updated_in_place() {
 
 #[test]
 fn elements_can_be_shared_between_threads() {
+    const ROUNDS_PER_WRITE: u64 = if cfg!(miri) { 10 } else { 500 };
     let pair = Pair::new(b"field", &text(100, 3), Some(5));
     std::thread::scope(|scope| {
         for salt in 0..4 {
             let mut mine = pair.clone();
             scope.spawn(move || {
-                for round in 0..2000u64 {
+                for round in 0..4 * ROUNDS_PER_WRITE {
                     let clones: Vec<_> = (0..round % 50).map(|_| mine.clone()).collect();
                     assert!(clones.iter().all(|clone| clone.value().len() == 100 && clone.field() == b"field"));
                     drop(clones);
-                    if round % 500 == 499 {
+                    if round % ROUNDS_PER_WRITE == ROUNDS_PER_WRITE - 1 {
                         mine.set(&text(100, salt), Some(round));
                     }
                 }
