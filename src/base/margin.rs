@@ -91,6 +91,12 @@ impl Margin {
         self.limit - self.limit / MARGIN_DIVISOR
     }
 
+    /// Returns the resident size above which the node cannot afford to keep free pages. Half of the memory above
+    /// `data_bytes` must be gone too, or a high `maxmemory` would make a full cache critical for good.
+    pub(crate) fn critical_bytes(self, data_bytes: usize) -> usize {
+        self.max_data_bytes().max(data_bytes / 2 + self.limit / 2)
+    }
+
     /// Returns the most data that leaves room for a write of unknown size.
     pub(crate) fn safe_data_bytes(self) -> usize {
         self.limit - 2 * (self.limit / MARGIN_DIVISOR)

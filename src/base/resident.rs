@@ -96,10 +96,12 @@ pub(crate) fn note_shortage() {
     *shortage = Some(Shortage { noted: Instant::now(), usual_purge_delay_ms });
 }
 
-/// Notes a shortage if resident memory has reached the margin. This is for work that frees much within one tick.
+/// Notes a shortage if resident memory is critical. This is for work that allocates much within one tick.
+#[cold]
 pub(crate) fn check_for_shortage() {
     let margin = Margin::now();
-    let is_short = |now: Resident| now.total_bytes + margin.measured_kernel_bytes > margin.max_data_bytes();
+    let critical_bytes = margin.critical_bytes(memory::data_bytes());
+    let is_short = |now: Resident| now.total_bytes + margin.measured_kernel_bytes > critical_bytes;
     if Resident::now().is_ok_and(is_short) {
         note_shortage();
     }

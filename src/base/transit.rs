@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::margin::{self, Margin};
 use super::memory::{self, good_size};
-use super::resident::Resident;
+use super::resident::{self, Resident};
 use super::{cgroup, swarm};
 
 /// The fraction of the limit by which small requests may exceed the headroom. The oldest waiter may take more.
@@ -312,7 +312,11 @@ pub(crate) fn fits_beside_data(bytes: usize) -> bool {
 /// Returns whether a reply may allocate `bytes`. Many replies of moderate size can exhaust the memory together, so
 /// those are refused too if the kernel is about to kill the node.
 pub(crate) fn may_extend_reply(bytes: usize) -> bool {
-    let is_checked = bytes > SMALL_BYTES || bytes > SMALL_BYTES / SMALL_SHARE_DIVISOR && Headroom::now().is_fatal();
+    let is_checked = bytes > SMALL_BYTES / SMALL_SHARE_DIVISOR && {
+        // The headroom does not count the pages of replies that have just been freed, and all shards may grow at once.
+        resident::check_for_shortage();
+        bytes > SMALL_BYTES || Headroom::now().is_fatal()
+    };
     (!is_checked || has_room_for(Work::buffer(bytes))) && !swarm::refuses_memory()
 }
 

@@ -412,6 +412,32 @@ fn a_slow_reader_gives_way_when_small_work_starves() {
     send_small_requests(&mut conn);
 }
 
+/// The pages of the first replies are free, but still resident, when the waiting blocks begin on all shards.
+#[test]
+fn blocks_that_follow_slow_readers_do_not_kill_the_node() {
+    let case = Case { context: Context::Block, node: (128, 50, 4), ..reads_of_many_keys(4, 500, 1000, 4) };
+    let mut commands = case.commands(0);
+    commands[1].extend((0..17_500).map(|key| format!("k{:05}", key % 500)));
+    let request: Vec<u8> = commands.iter().flat_map(|command| encode(command)).collect();
+    for _ in 0..sized(12, 60) {
+        let Some(group) = ControlGroup::new(128 << 20) else { return };
+        let (mut server, mut conn) = case.start(&group);
+        (0..110).for_each(|key| _ = conn.ok(&format!("DEL filler{}", 500 + key)));
+        std::thread::scope(|scope| {
+            for mut client in (0..case.clients).map(|_| server.conn()) {
+                client.send_raw(&request).unwrap();
+                scope.spawn(move || {
+                    std::thread::sleep(Duration::from_secs(1));
+                    // Such a reader may be closed.
+                    (0..3).all(|_| client.read_raw().is_ok())
+                });
+            }
+        });
+        assert!(server.running(), "the node was killed");
+        send_small_requests(&mut conn);
+    }
+}
+
 #[test]
 fn small_blocks_do_not_wait_for_slow_readers() {
     let Some(group) = ControlGroup::new(256 << 20) else { return };

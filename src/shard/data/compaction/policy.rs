@@ -182,11 +182,10 @@ impl Settings {
         self.is_under_pressure(reading) && self.bounds.is_some_and(|bounds| reading.resident > bounds.emergency)
     }
 
-    /// Returns whether the container is so full that the node cannot afford a gap, even without a `maxmemory`. Half of
-    /// the memory above `maxmemory` must be gone too, or a high setting would make a full cache critical for good.
+    /// Returns whether the container is so full that the node cannot afford a gap, even without a `maxmemory`.
     pub(super) fn is_critical(&self, reading: Reading, margin: Margin) -> bool {
-        let halfway = self.maxmemory.min(reading.used) / 2 + margin.limit / 2;
-        reading.resident > margin.max_data_bytes().max(halfway) && reading.gap > margin.limit / REUSE_DIVISOR
+        reading.resident > margin.critical_bytes(self.maxmemory.min(reading.used))
+            && reading.gap > margin.limit / REUSE_DIVISOR
     }
 
     /// Returns the share of a shard's time for a pass. As in Redis, it rises linearly between the two thresholds.
