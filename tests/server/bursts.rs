@@ -415,24 +415,29 @@ fn a_slow_reader_gives_way_when_small_work_starves() {
 /// The pages of the first replies are free, but still resident, when the waiting blocks begin on all shards.
 #[test]
 fn blocks_that_follow_slow_readers_do_not_kill_the_node() {
-    let case = Case { context: Context::Block, node: (128, 50, 4), ..reads_of_many_keys(4, 500, 1000, 4) };
-    let mut commands = case.commands(0);
-    commands[1].extend((0..17_500).map(|key| format!("k{:05}", key % 500)));
-    let request: Vec<u8> = commands.iter().flat_map(|command| encode(command)).collect();
-    for _ in 0..sized(12, 60) {
+    let keys = (0..20_000).map(|key| if key % 10 == 0 { format!("none{key}") } else { format!("k{}", key % 500) });
+    let mget: Vec<String> = ["MGET".to_owned()].into_iter().chain(keys).collect();
+    let request = [encode(&["MULTI"]), encode(&mget), encode(&["EXEC"])].concat();
+    // The blocks overlap in about one round of eight.
+    for _ in 0..sized(20, 60) {
         let Some(group) = ControlGroup::new(128 << 20) else { return };
-        let (mut server, mut conn) = case.start(&group);
-        (0..110).for_each(|key| _ = conn.ok(&format!("DEL filler{}", 500 + key)));
-        std::thread::scope(|scope| {
-            for mut client in (0..case.clients).map(|_| server.conn()) {
-                client.send_raw(&request).unwrap();
-                scope.spawn(move || {
-                    std::thread::sleep(Duration::from_secs(1));
-                    // Such a reader may be closed.
-                    (0..3).all(|_| client.read_raw().is_ok())
-                });
-            }
-        });
+        let args = ["--shards", "4", "--shards-active", "4", "--maxmemory", "64mb"];
+        let mut server = group.launch().with_unix_socket().args(&args).start();
+        let mut conn = server.conn();
+        for (prefix, keys, bytes) in [("k", 500, 1000), ("filler", 13_000, 4000)] {
+            let value = "v".repeat(bytes);
+            (0..keys).for_each(|key| conn.send(&["SET", &format!("{prefix}{key}"), &value]).unwrap());
+            (0..keys).for_each(|_| assert!(!conn.read().unwrap().is_error()));
+        }
+        let path = server.unix_socket();
+        let read_late = || -> io::Result<()> {
+            let mut client = Conn::open_unix(&path)?;
+            client.send_raw(&request)?;
+            std::thread::sleep(Duration::from_secs(1));
+            (0..3).try_for_each(|_| client.skip().map(drop))
+        };
+        // Such a reader may be closed.
+        std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(read_late)));
         assert!(server.running(), "the node was killed");
         send_small_requests(&mut conn);
     }
