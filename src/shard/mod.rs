@@ -306,7 +306,7 @@ impl Service for Shard {
         self.transactions.finish_due_moves(&self.env, &mut self.clients, &self.pauses, io);
         // Buffers that come and go leave free pages too.
         if self.data.has_written_under_maxmemory() || self.client_memory.is_tight() {
-            self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters);
+            self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters, self.env.now.steady_ms);
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.debug_assert_gates();

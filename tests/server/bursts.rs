@@ -527,8 +527,16 @@ fn repeated_keys_and_members_count_once() {
 
 #[test]
 fn a_block_may_edit_more_cold_data_than_the_container_holds() {
-    const VALUES: usize = 400;
-    const VALUE_BYTES: usize = 900_000;
+    append_to_cold_values_in_a_block(400, 900_000..900_001);
+}
+
+/// Values of mixed sizes leave sparse pages when they are spilled, which only compaction empties.
+#[test]
+fn a_block_may_edit_many_small_cold_values() {
+    append_to_cold_values_in_a_block(15_000, 4000..16_000);
+}
+
+fn append_to_cold_values_in_a_block(values: usize, value_bytes: Range<usize>) {
     let Some(group) = ControlGroup::new(112 << 20) else { return };
     let launch = group.launch();
     let args = format!("--shards 1 --maxmemory 64mb --tier-dir {} --tier-size 2gb", launch.dir().display());
@@ -536,14 +544,16 @@ fn a_block_may_edit_more_cold_data_than_the_container_holds() {
     let mut conn = server.conn();
     conn.set_timeout(TIMEOUT);
     let mut rng = Rng::new(1);
-    let value: String = (0..VALUE_BYTES).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
-    for key in 0..VALUES {
-        assert!(!conn.argv(&["SET", &format!("k{key}"), &value]).is_error());
+    let text: String = (0..value_bytes.end).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
+    let Range { start, end } = value_bytes;
+    let lengths: Vec<usize> = (0..values).map(|_| start + rng.below(end - start)).collect();
+    for (key, &length) in lengths.iter().enumerate() {
+        assert!(!conn.argv(&["SET", &format!("k{key}"), &text[..length]]).is_error());
     }
     conn.ok("MULTI");
-    (0..VALUES).for_each(|key| _ = conn.ok(&format!("APPEND k{key} x")));
+    (0..values).for_each(|key| _ = conn.ok(&format!("APPEND k{key} x")));
     conn.ok("EXEC");
-    for key in 0..VALUES {
-        assert_eq!(conn.ok(&format!("STRLEN k{key}")).int(), VALUE_BYTES as i64 + 1);
+    for (key, &length) in lengths.iter().enumerate() {
+        assert!(conn.ok(&format!("GET k{key}")).text() == format!("{}x", &text[..length]), "k{key}");
     }
 }

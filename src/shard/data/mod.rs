@@ -46,6 +46,7 @@ use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::observe::crash;
+use crate::observe::stats::Counters;
 use crate::rdb::{Compression, Dialect};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
@@ -146,15 +147,17 @@ impl Data {
         dispatch: &Dispatch,
         args: &Args<'_>,
         out: Writer<'_>,
-        now: Now,
+        env: &Env,
+        counters: &mut Counters,
     ) -> (Outcome, bool) {
-        let defers_cold_reads = self.tier.is_some() && self.prepare_tier() && dispatch.is_deferrable(call.id);
+        let defers_cold_reads =
+            self.tier.is_some() && self.prepare_tier(env, counters) && dispatch.is_deferrable(call.id);
         crash::note_command(call.id);
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
             let mut ctx = Ctx {
-                keys: self.keyspace.view_at(call.database, now, &self.policy),
+                keys: self.keyspace.view_at(call.database, env.now, &self.policy),
                 out,
                 max_bulk_bytes: if call.applied { MAX_STRING_BYTES } else { self.max_bulk_bytes },
                 encodings: &self.encodings,

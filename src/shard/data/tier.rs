@@ -18,11 +18,12 @@ use super::eviction::Evictor;
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
-use crate::base::{clock, memory, resident};
+use crate::base::{clock, memory};
 use crate::commands::{Ctx, Error};
 use crate::config::Config;
 use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
 use crate::observe::crash;
+use crate::observe::stats::Counters;
 use crate::resp::{Args, Out, Overflow, Render, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
@@ -339,9 +340,9 @@ impl Data {
     /// Spills before a command if short edits have loaded many values, as a block or script cannot wait for a tick.
     /// Returns whether a read of a cold value may be deferred.
     #[inline(never)]
-    pub(super) fn prepare_tier(&mut self) -> bool {
+    pub(super) fn prepare_tier(&mut self, env: &Env, counters: &mut Counters) -> bool {
         if self.keyspace.tiering.warmed_bytes > MAX_WARMED_BYTES {
-            self.spill_at_once();
+            self.spill_at_once(env, counters);
         }
         !self.in_script
     }
@@ -349,15 +350,15 @@ impl Data {
     /// Spills as much of what the edits have loaded as the disk takes now. The edits may read faster than it writes,
     /// so in a nearly full container the shard writes the rest itself.
     #[cold]
-    fn spill_at_once(&mut self) {
+    fn spill_at_once(&mut self, env: &Env, counters: &mut Counters) {
         while let Some(tier) =
             tier::get().filter(|tier| tier.extents.has_room() && !tier.queue.is_failing(clock::steady_ms()))
             && self.keyspace.tiering.warmed_bytes > 0
             && self.keyspace.tiering.spiller.has_candidates()
             && tier.is_above_limit()
         {
-            // The pages of spilled values stay resident, and the next values may take others.
-            resident::check_for_shortage();
+            // Spilled values leave free and sparse pages, and the next values may take others.
+            self.compact_after_writes(env, counters, clock::steady_ms());
             let is_queue_full = !tier.queue.takes_writes();
             if is_queue_full && !tier::is_memory_nearly_full() {
                 break;

@@ -155,7 +155,8 @@ impl Shard {
                 refused?;
                 let out = out.droppable_after(call.may_wait.then_some(start));
                 let outcome;
-                (outcome, changed) = self.data.run(call, &self.dispatch, args, out, self.env.now);
+                let counters = &mut self.metrics.stats.counters;
+                (outcome, changed) = self.data.run(call, &self.dispatch, args, out, &self.env, counters);
                 outcome
             },
         );

@@ -137,10 +137,11 @@ impl Data {
         self.compaction.settings.bounds.is_some() && self.changes != self.compaction.seen_changes
     }
 
-    /// Keeps lazy freeing and the pass ahead of the growth of resident memory.
-    pub(crate) fn compact_after_writes(&mut self, env: &Env, counters: &mut Counters) {
+    /// Keeps lazy freeing and the pass ahead of the growth of resident memory. A long tick passes a later time than
+    /// its own, so that it gets new readings.
+    pub(crate) fn compact_after_writes(&mut self, env: &Env, counters: &mut Counters, now_ms: u64) {
         let owed = self.compaction.charge_writes(self.changes, self.keyspace.stats().evicted);
-        let reading = self.start_pass_if_due(env, BUSY_READING_MS);
+        let reading = self.start_pass_if_due(env, now_ms, BUSY_READING_MS);
         let Some(bounds) = self.compaction.settings.bounds else { return };
         if !lazy_free::is_empty() && bounds.is_near(reading.resident) {
             free_for(owed, counters);
@@ -162,7 +163,7 @@ impl Data {
     pub(super) fn maintain_memory(&mut self, env: &Env) {
         let has_remote_frees = slab::has_remote_frees();
         slab::collect();
-        let reading = self.start_pass_if_due(env, CALM_READING_MS);
+        let reading = self.start_pass_if_due(env, env.now.steady_ms, CALM_READING_MS);
         if has_remote_frees
             && self.compaction.settings.is_under_pressure(reading)
             && let Some((core, tasks)) = env.executor()
@@ -186,9 +187,9 @@ impl Data {
         self.start_pass(env, true);
     }
 
-    fn start_pass_if_due(&mut self, env: &Env, max_reading_age_ms: u64) -> Reading {
+    fn start_pass_if_due(&mut self, env: &Env, now_ms: u64, max_reading_age_ms: u64) -> Reading {
         let (gauge, compaction) = (&env.shared.memory.gauge, &mut self.compaction);
-        gauge.refresh(&compaction.settings, env.now.steady_ms, max_reading_age_ms);
+        gauge.refresh(&compaction.settings, now_ms, max_reading_age_ms);
         let reading = gauge.reading();
         compaction.backoff.note_gap(reading);
         if compaction.settings.is_fragmented(reading) && compaction.running().is_none() {
