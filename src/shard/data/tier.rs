@@ -18,7 +18,7 @@ use super::eviction::Evictor;
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
-use crate::base::{clock, memory};
+use crate::base::{clock, memory, resident};
 use crate::commands::{Ctx, Error};
 use crate::config::Config;
 use crate::keyspace::{ColdWindow, DetachedValue, Keyspace, Move, Policy, ValueError};
@@ -359,6 +359,8 @@ impl Data {
         {
             // Spilled values leave free and sparse pages, and the next values may take others.
             self.compact_after_writes(env, counters, clock::steady_ms());
+            // The gauge reads too seldom for large values in a container that `maxmemory` nearly fills.
+            resident::check_for_shortage();
             let is_queue_full = !tier.queue.takes_writes();
             if is_queue_full && !tier::is_memory_nearly_full() {
                 break;
