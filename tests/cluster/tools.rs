@@ -25,10 +25,13 @@ fn tool(line: &str) {
     assert!(status.success(), "{line}: {}", String::from_utf8_lossy(&[stdout, stderr].concat()));
 }
 
+/// Also waits for one epoch on all nodes, which the tool does not check. An importing node that has missed the last
+/// epoch takes it again, and the source may then resolve the collision with a claim to a slot that has just moved.
 #[track_caller]
 fn wait_until_clean(nodes: &[Node]) {
+    let epoch = |node: &Node| cluster_info(node, "cluster_current_epoch");
     wait_until("the check is clean", || {
-        nodes.iter().all(|node| cluster_info(node, "cluster_state") == "ok")
+        nodes.iter().all(|node| cluster_info(node, "cluster_state") == "ok" && epoch(node) == epoch(&nodes[0]))
             && try_tool(&format!("check {}", address(&nodes[0]))).status.success()
     });
 }
