@@ -2,7 +2,7 @@
 //! the walks exists.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The folders of `src`, from the top down, as the table lists them.
 fn layers(readme: &str) -> Vec<&str> {
@@ -45,8 +45,7 @@ fn no_folder_uses_one_above_it() {
     let source = super::root().join("src");
     let readme = fs::read_to_string(source.join("README.md")).expect("src/README.md");
     let order = layers(&readme);
-    let mut files: Vec<PathBuf> = Vec::new();
-    super::sources(&source, &mut files);
+    let mut files = super::sources();
     // These two files only declare modules.
     let roots = [source.join("lib.rs"), source.join("main.rs")];
     files.retain(|path| !roots.contains(path) && !is_test(path.strip_prefix(&source).expect("below src")));
@@ -73,8 +72,7 @@ fn no_folder_uses_one_above_it() {
 #[test]
 fn only_the_runtime_and_one_module_call_libc() {
     let source = super::root().join("src");
-    let mut files: Vec<PathBuf> = Vec::new();
-    super::sources(&source, &mut files);
+    let mut files = super::sources();
     let calls_libc = |code: &str| code.split("libc::").skip(1).any(|rest| !rest.starts_with(char::is_uppercase));
     files.retain(|path| folder(&source, path) != "runtime" && calls_libc(&code(path)));
     files.sort();

@@ -41,6 +41,13 @@ fn files() -> Vec<PathBuf> {
     found
 }
 
+/// Returns the Rust files below `src`.
+fn sources() -> Vec<PathBuf> {
+    let source = root().join("src");
+    let is_source = |path: &PathBuf| path.starts_with(&source) && path.extension().is_some_and(|it| it == "rs");
+    files().into_iter().filter(is_source).collect()
+}
+
 /// `text` with `content` between the markers `<!-- name -->` and `<!-- /name -->`.
 fn with_part(text: &str, name: &str, content: &str) -> Result<String, String> {
     let (open, close) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
@@ -100,17 +107,6 @@ fn parts_are_replaced_between_their_markers() {
     assert!(with_part(text, "y", "new").is_err());
 }
 
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a folder of sources") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            sources(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
-        }
-    }
-}
-
 /// Returns whether `text` accesses a field with this name.
 fn reads(text: &str, field: &str) -> bool {
     let access = format!(".{field}");
@@ -121,8 +117,7 @@ fn reads(text: &str, field: &str) -> bool {
 /// A directive is documented as having no effect exactly if no code reads it.
 #[test]
 fn directives_without_effect_say_so() {
-    let mut files = Vec::new();
-    sources(&root().join("src"), &mut files);
+    let mut files = sources();
     files.retain(|path| !path.ends_with("config/tests.rs"));
     let text: String = files.iter().map(|path| fs::read_to_string(path).expect("a source")).collect();
     let with_fields = fs::read_to_string(root().join("src/config/directives.rs")).expect("a source");

@@ -23,8 +23,7 @@ fn the_table_names_every_file_with_a_lock() {
         assert!(path.is_file(), "src/reference.md names {}, which does not exist", path.display());
     }
 
-    let mut files = Vec::new();
-    super::sources(&source, &mut files);
+    let mut files = super::sources();
     files.retain(|path| !is_test(path.strip_prefix(&source).expect("below src")) && has_lock(path));
     assert!(files.len() > 10, "the locks are found");
     files.retain(|path| !named.contains(path) && !path.ends_with("persistence/simulated_disk.rs"));

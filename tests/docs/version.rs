@@ -51,8 +51,7 @@ fn every_image_tag_is_the_version() {
 fn the_build_script_watches_every_included_file() {
     let script = read(BUILD_SCRIPT);
     let watched = script.lines().find(|line| line.starts_with("const SOURCE_EXTENSIONS")).expect("the extensions");
-    let mut files = Vec::new();
-    sources(&root().join("src"), &mut files);
+    let mut files = sources();
     files.retain(|path| !is_test(path.strip_prefix(root()).expect("below the root")));
     for path in files {
         let text = read(&path);
