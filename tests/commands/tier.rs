@@ -206,7 +206,12 @@ fn a_client_that_reads_nothing_does_not_keep_the_file_full() {
     wait_until("it has run", || info_number(&mut conn, "tier_hits") > 0);
     conn.ok("FLUSHALL SYNC");
     assert!(set(&mut conn, 0..KEYS) > 0);
-    wait_until("it is closed", || info_number(&mut conn, "client_output_buffer_limit_disconnections") == 1);
+    // The file may get some room after it has refused writes, and only a full file closes a client.
+    let mut more_keys = KEYS..;
+    wait_until("it is closed", || {
+        set(&mut conn, more_keys.by_ref().take(20));
+        info_number(&mut conn, "client_output_buffer_limit_disconnections") == 1
+    });
     conn.ok("FLUSHALL SYNC");
     assert_eq!(set(&mut conn, 0..KEYS), 0);
 }
