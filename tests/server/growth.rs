@@ -190,7 +190,9 @@ fn no_shards_are_added_that_would_displace_the_data() {
 fn a_node_that_cannot_start_more_executors_keeps_serving() {
     let mut server = start("1", &[]);
     let mut conn = server.conn();
-    let clients: Vec<Conn> = (0..150).map(|_| conn_on(&server, 0, "PING")).collect();
+    // Fewer descriptors are left than there are new shards, whatever the I/O driver needs for each.
+    let count = 190 - proc::open_files(server.pid()).len();
+    let clients: Vec<Conn> = (0..count).map(|_| conn_on(&server, 0, "PING")).collect();
     // The limit would allow this many shards, but existing connections have used it up.
     conn.ok("CONFIG SET maxclients 1");
     proc::limit_open_files(server.pid(), 200);
