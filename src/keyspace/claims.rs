@@ -66,6 +66,10 @@ pub(super) struct StrayAccesses {
 }
 
 impl Keyspace {
+    pub(crate) fn has_borrowed_keys(&self) -> bool {
+        !self.claims.0.is_empty()
+    }
+
     /// Frees the room of the keys that were lent or borrowed. Part of housekeeping.
     pub(crate) fn shrink_loans(&mut self) {
         self.lent.shrink_if_sparse();

@@ -9,6 +9,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::ops::Range;
 use std::sync::Barrier;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::common::cgroup::ControlGroup;
@@ -383,33 +385,54 @@ fn replies_of_half_the_headroom_are_served_in_turn() {
     }
 }
 
+/// The long requests do not always leave small work without credit, and the reader may then finish.
 #[test]
 fn a_slow_reader_gives_way_when_small_work_starves() {
-    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    for _ in 0..10 {
+        let Some(group) = ControlGroup::new(256 << 20) else { return };
+        if is_closed_beside_long_requests(&group) {
+            return;
+        }
+    }
+    panic!("the reader was never closed");
+}
+
+/// Returns whether a slow reader is closed. If it is not, small requests must have been served meanwhile.
+fn is_closed_beside_long_requests(group: &ControlGroup) -> bool {
+    const REPLY_BYTES: usize = 4000 * 5000;
     let case = reads_of_many_keys(4, 4000, 5000, 1);
-    let (server, mut conn) = case.start(&group);
+    let (server, mut conn) = case.start(group);
     let mut reader = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+    reader.set_read_timeout(Some(TIMEOUT)).unwrap();
     reader.write_all(&encode(&case.words("MGET k@", 0, 0..4000))).unwrap();
     reader.read_exact(&mut [0; 1]).unwrap();
     let watch = &encode(&case.words("WATCH k@", 0, 0..20_000));
-    std::thread::scope(|scope| {
+    let read_bytes = AtomicUsize::new(0);
+    let most_read_in_a_wait = std::thread::scope(|scope| {
         let start = |mut watcher: Conn| scope.spawn(move || watcher.send_raw(watch).and_then(|()| watcher.read_raw()));
         let watchers: Vec<_> = (0..20).map(|_| start(server.conn())).collect();
         let mut small = server.conn();
-        let mget = case.words("MGET none@", 0, 0..500);
-        scope.spawn(move || {
-            while info_number(&mut small, "evicted_clients") == 0 {
-                assert!(!small.argv(&mget).is_error())
+        let reading = scope.spawn(|| {
+            while read_bytes.load(Relaxed) < REPLY_BYTES && info_number(&mut conn, "evicted_clients") == 0 {
+                let Ok(bytes @ 1..) = reader.read(&mut [0; 64 << 10]) else { break };
+                read_bytes.fetch_add(bytes, Relaxed);
+                std::thread::sleep(Duration::from_millis(20));
             }
         });
-        wait_until("the reader is closed", || {
-            _ = reader.read(&mut [0; 64 << 10]);
-            std::thread::sleep(Duration::from_millis(20));
-            info_number(&mut conn, "evicted_clients") == 1
-        });
+        let mget = case.words("MGET none@", 0, 0..500);
+        let mut most_bytes = 0;
+        while !reading.is_finished() {
+            let before = read_bytes.load(Relaxed);
+            assert!(!small.argv(&mget).is_error());
+            most_bytes = most_bytes.max(read_bytes.load(Relaxed) - before);
+        }
         watchers.into_iter().for_each(|watcher| _ = watcher.join().unwrap().unwrap());
+        most_bytes
     });
     send_small_requests(&mut conn);
+    let closed = info_number(&mut conn, "evicted_clients");
+    assert!(closed == 1 || closed == 0 && most_read_in_a_wait < REPLY_BYTES / 2, "{closed}, {most_read_in_a_wait}");
+    closed == 1
 }
 
 /// The pages of the first replies are free, but still resident, when the waiting blocks begin on all shards.
@@ -523,37 +546,4 @@ fn repeated_keys_and_members_count_once() {
     let (_server, mut conn) = case.start(&group);
     conn.ok(&format!("ZUNION 70{}", " k".repeat(70)));
     conn.ok(&format!("SUNION{}", " a b c d".repeat(25_000)));
-}
-
-#[test]
-fn a_block_may_edit_more_cold_data_than_the_container_holds() {
-    append_to_cold_values_in_a_block(400, 900_000..900_001);
-}
-
-/// Values of mixed sizes leave sparse pages when they are spilled, which only compaction empties.
-#[test]
-fn a_block_may_edit_many_small_cold_values() {
-    append_to_cold_values_in_a_block(15_000, 4000..16_000);
-}
-
-fn append_to_cold_values_in_a_block(values: usize, value_bytes: Range<usize>) {
-    let Some(group) = ControlGroup::new(112 << 20) else { return };
-    let launch = group.launch();
-    let args = format!("--shards 1 --maxmemory 64mb --tier-dir {} --tier-size 2gb", launch.dir().display());
-    let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
-    let mut conn = server.conn();
-    conn.set_timeout(TIMEOUT);
-    let mut rng = Rng::new(1);
-    let text: String = (0..value_bytes.end).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
-    let Range { start, end } = value_bytes;
-    let lengths: Vec<usize> = (0..values).map(|_| start + rng.below(end - start)).collect();
-    for (key, &length) in lengths.iter().enumerate() {
-        assert!(!conn.argv(&["SET", &format!("k{key}"), &text[..length]]).is_error());
-    }
-    conn.ok("MULTI");
-    (0..values).for_each(|key| _ = conn.ok(&format!("APPEND k{key} x")));
-    conn.ok("EXEC");
-    for (key, &length) in lengths.iter().enumerate() {
-        assert!(conn.ok(&format!("GET k{key}")).text() == format!("{}x", &text[..length]), "k{key}");
-    }
 }

@@ -11,6 +11,7 @@ mod churn;
 mod client_memory;
 mod client_tools;
 mod clock_jumps;
+mod cold_edits;
 mod command_line;
 mod compaction;
 mod config_files;

@@ -30,7 +30,7 @@ pub(crate) struct Tiering {
     pub has_needed_cold_value: bool,
     /// The value for which the running command has failed, because its read is deferred.
     pub deferred: Option<Stub>,
-    /// The memory that edits of cold values have taken in this tick.
+    /// The memory that edits of cold values have taken in this tick. For borrowed keys, since none was borrowed.
     pub warmed_bytes: usize,
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,

@@ -128,4 +128,20 @@ impl Keyspace {
         lazy_free::keep_pace_with(plain_bytes);
         freed_bytes
     }
+
+    /// Spills the value of a key that this shard has borrowed for writing.
+    pub(crate) fn spill_borrowed(&mut self, borrowed: &mut Keyspace, db: usize, key: &[u8]) {
+        let hash = self.hasher.hash(key);
+        let Some(table) = borrowed.tables.get_mut(db) else { return };
+        let Some(place) = table.find(hash, key) else { return };
+        let entry = table.entry_mut(place);
+        if !entry.is_lent()
+            && !undo_log::needs_in_memory(|| hash)
+            && let Some(len) = entry.spillable_len(self.tiering.takes_collections)
+            && entry.spill(&mut self.tiering.packer, &mut self.compressor).is_some()
+        {
+            rare_path!("a borrowed value is spilled");
+            lazy_free::keep_pace_with(len);
+        }
+    }
 }

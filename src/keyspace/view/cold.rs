@@ -69,7 +69,7 @@ impl KeyView<'_> {
     #[inline(never)]
     pub(super) fn prepare_edit(&mut self, key: &[u8], mut place: EntryPlace) -> Result<EntryPlace, ValueError> {
         if let Some(stub) = self.table().entry(place).stub().cloned() {
-            self.space.tiering.warmed_bytes += stub.warm_bytes();
+            self.space().tiering.warmed_bytes += stub.warm_bytes();
             if stub.is_table() {
                 let bytes = self.read_cold(&stub)?;
                 place = self.table_for_write(key, place).1;

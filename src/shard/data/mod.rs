@@ -187,6 +187,10 @@ impl Data {
         if logs {
             self.log_write(call.database, args, changed);
         }
+        if call.visiting && changed && self.borrowed.as_ref().is_some_and(|borrowed| borrowed.tiering.warmed_bytes > 0)
+        {
+            self.spill_borrowed(env, call, args);
+        }
         (outcome, changed)
     }
 
@@ -271,6 +275,15 @@ impl Data {
     pub(super) fn absorb_borrowed_stats(&mut self) {
         if let Some(borrowed) = &mut self.borrowed {
             self.keyspace.absorb_stats(borrowed);
+        }
+    }
+
+    /// Follows the return of a transaction's keys to their owners. A return of tables does not count, because they
+    /// are borrowed again before their owners can spill much.
+    pub(super) fn end_borrowing(&mut self) {
+        self.absorb_borrowed_stats();
+        if let Some(borrowed) = self.borrowed.as_mut().filter(|borrowed| !borrowed.has_borrowed_keys()) {
+            borrowed.tiering.warmed_bytes = 0;
         }
     }
 

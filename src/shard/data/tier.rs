@@ -16,6 +16,8 @@ use tracing::warn;
 use super::Data;
 use super::eviction::Evictor;
 use crate::base::clock::Now;
+use crate::base::margin::Margin;
+use crate::base::resident::Resident;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Headroom, Reservation};
 use crate::base::{clock, memory, resident};
@@ -39,6 +41,7 @@ use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Shard, ShardIo, Token};
 use crate::slots::slot_of;
 use crate::tier::{self, Reader, Stub, Tier, Values};
+use crate::transaction::checkout::for_each_claim;
 
 /// How often work that waits for the tier's writes looks again.
 pub(crate) const TIER_POLL: Duration = Duration::from_millis(1);
@@ -48,6 +51,8 @@ const SPILL_PERCENT: usize = 90;
 const MAX_WARM_BYTES: usize = usize::MAX;
 /// The cold bytes that the edits of one tick may bring into memory before they must make room themselves.
 const MAX_WARMED_BYTES: usize = 4 << 20;
+/// The same for the edits of borrowed keys, as a fraction of the container.
+const BORROWED_WARMED_DIVISOR: usize = 16;
 
 /// How long a client with cold replies may read nothing while the file is full.
 const MAX_COLD_STALL_MS: u64 = 10_000;
@@ -95,6 +100,11 @@ pub(in crate::shard) fn is_hindered_by(client: &Client, now_ms: u64) -> bool {
         && output.sending_bytes > 0
         && now_ms > output.sent_ms + MAX_COLD_STALL_MS
         && (output.cold.is_some() || output.ready.has_cold_replies())
+}
+
+/// Returns the tier if its file can take a value now.
+fn tier_with_room() -> Option<&'static Tier> {
+    tier::get().filter(|tier| tier.extents.has_room() && !tier.queue.is_failing(clock::steady_ms()))
 }
 
 pub(super) struct TierDriver {
@@ -351,8 +361,7 @@ impl Data {
     /// so in a nearly full container the shard writes the rest itself.
     #[cold]
     fn spill_at_once(&mut self, env: &Env, counters: &mut Counters) {
-        while let Some(tier) =
-            tier::get().filter(|tier| tier.extents.has_room() && !tier.queue.is_failing(clock::steady_ms()))
+        while let Some(tier) = tier_with_room()
             && self.keyspace.tiering.warmed_bytes > 0
             && self.keyspace.tiering.spiller.has_candidates()
             && tier.is_above_limit()
@@ -370,6 +379,27 @@ impl Data {
             self.keyspace.tiering.packer.bypasses_queue = false;
             self.keyspace.tiering.warmed_bytes = self.keyspace.tiering.warmed_bytes.saturating_sub(bytes);
         }
+    }
+
+    /// Spills the borrowed values that a command has edited, if their block or script has loaded many and memory is
+    /// short. No spiller sees them until it ends. Otherwise they stay, because it may edit them again.
+    #[cold]
+    pub(super) fn spill_borrowed(&mut self, env: &Env, call: &Call, args: &Args<'_>) {
+        let Some(borrowed) = &mut self.borrowed else { return };
+        let margin = Margin::now();
+        let exceeds = |bytes: usize, limit: usize| bytes > limit.min(threshold!(MAX_WARM_BYTES));
+        // The owners spill other values meanwhile. That hides the growth from the data's size, but leaves sparse pages.
+        let is_due = exceeds(borrowed.tiering.warmed_bytes, margin.limit / BORROWED_WARMED_DIVISOR)
+            && Resident::now().is_ok_and(|now| exceeds(now.total_bytes, margin.safe_data_bytes()));
+        let Some(tier) = tier_with_room().filter(|_| is_due) else { return };
+        resident::check_for_shortage();
+        self.keyspace.tiering.packer.bypasses_queue = !tier.queue.takes_writes();
+        for_each_claim(env.commands.get(call.id), args, call.database, |db, key, changes| {
+            if changes {
+                self.keyspace.spill_borrowed(borrowed, db, key);
+            }
+        });
+        self.keyspace.tiering.packer.bypasses_queue = false;
     }
 
     fn step_tier(&mut self, env: &Env, io: &mut ShardIo) {

@@ -338,7 +338,7 @@ impl InProgress {
                 part.reclaim_entries(data.borrowed());
             }
         }
-        data.absorb_borrowed_stats();
+        data.end_borrowing();
     }
 }
 

@@ -189,7 +189,7 @@ impl Shard {
             visitors.iter_mut().for_each(|checkout| checkout.reclaim_entries(borrowed));
             let changes = borrowed.changes.take();
             visitors.iter_mut().for_each(|checkout| checkout.take_changes(&changes));
-            self.data.absorb_borrowed_stats();
+            self.data.end_borrowing();
         }
         match second {
             Some((owner, checkout)) if owner == here => self.observed_keys().on_check_in(io, checkout),

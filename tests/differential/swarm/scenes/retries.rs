@@ -29,7 +29,7 @@ pub(super) const RETRIES: Scene = Scene {
 pub(super) const COLD_RETRIES: Scene = Scene {
     name: "cold-retries",
     plan: |seed| Plan { has_tier: true, thresholds: "MAX_WARM_BYTES=0".to_owned(), ..Plan::plain(seed, &[2]) },
-    paths: &["a script is rolled back", "a value is spilled"],
+    paths: &["a script is rolled back", "a value is spilled", "a borrowed value is spilled"],
     min_plays: 1,
     play: |twins, rng| restart_scripts(twins, "(function() for n = 1, 1e6 do end return 0 end)(),", "0", rng),
 };

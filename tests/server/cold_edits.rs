@@ -1,0 +1,89 @@
+//! One block or script edits more cold data than its real control group holds, and the node survives.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::common::cgroup::ControlGroup;
+use crate::common::{Conn, Rng};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Containers for a `maxmemory` of 64 MiB. Small borrowed values need more, because nothing compacts their pages.
+const TIGHT_BYTES: u64 = 112 << 20;
+const ROOMY_BYTES: u64 = 160 << 20;
+
+struct Values {
+    count: usize,
+    bytes: Range<usize>,
+}
+
+const LARGE: Values = Values { count: 400, bytes: 900_000..900_001 };
+/// Values of mixed sizes leave sparse pages when they are spilled, which only compaction empties.
+const SMALL: Values = Values { count: 15_000, bytes: 4000..16_000 };
+
+#[test]
+fn a_block_edits_large_values() {
+    append_to_all(1, TIGHT_BYTES, LARGE, in_a_block);
+}
+
+#[test]
+fn a_block_edits_many_small_values() {
+    append_to_all(1, TIGHT_BYTES, SMALL, in_a_block);
+}
+
+/// A watched key makes the block borrow the keys of other shards.
+#[test]
+fn a_block_edits_borrowed_values() {
+    append_to_all(4, ROOMY_BYTES, SMALL, |conn, keys| {
+        conn.ok("WATCH other");
+        in_a_block(conn, keys);
+    });
+}
+
+#[test]
+fn a_script_edits_declared_values_of_other_shards() {
+    append_to_all(4, TIGHT_BYTES, LARGE, |conn, keys| {
+        let script = "for _, key in ipairs(KEYS) do redis.call('append', key, 'x') end";
+        let head = ["EVAL".to_owned(), script.to_owned(), keys.len().to_string()];
+        assert!(conn.argv(&[&head, keys].concat()).is_nil());
+    });
+}
+
+/// This script is rolled back once, and then borrows whole tables.
+#[test]
+fn a_script_edits_undeclared_values_of_other_shards() {
+    append_to_all(4, ROOMY_BYTES, SMALL, |conn, keys| {
+        let script = "for number = 0, ARGV[1] - 1 do redis.call('append', 'k' .. number, 'x') end";
+        assert!(conn.argv(&["EVAL", script, "0", &keys.len().to_string()]).is_nil());
+    });
+}
+
+fn in_a_block(conn: &mut Conn, keys: &[String]) {
+    conn.ok("MULTI");
+    keys.iter().for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
+    conn.ok("EXEC");
+}
+
+/// Stores the values, lets `append` add an `x` to each, and checks them.
+fn append_to_all(shards: usize, container_bytes: u64, values: Values, append: impl FnOnce(&mut Conn, &[String])) {
+    let Some(group) = ControlGroup::new(container_bytes) else { return };
+    let launch = group.launch();
+    let args = format!(
+        "--shards {shards} --shards-active {shards} --maxmemory 64mb --tier-dir {} --tier-size 2gb",
+        launch.dir().display()
+    );
+    let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
+    let mut conn = server.conn();
+    conn.set_timeout(TIMEOUT);
+    let mut rng = Rng::new(1);
+    let Range { start, end } = values.bytes;
+    let text: String = (0..end).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
+    let keys = Vec::from_iter((0..values.count).map(|number| format!("k{number}")));
+    let texts = Vec::from_iter(keys.iter().map(|_| &text[..start + rng.below(end - start)]));
+    for (key, text) in keys.iter().zip(&texts) {
+        assert!(!conn.argv(&["SET", key, text]).is_error());
+    }
+    append(&mut conn, &keys);
+    for (key, text) in keys.iter().zip(&texts) {
+        assert!(conn.ok(&format!("GET {key}")).text() == format!("{text}x"), "{key}");
+    }
+}
