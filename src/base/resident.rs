@@ -96,15 +96,17 @@ pub(crate) fn note_shortage() {
     *shortage = Some(Shortage { noted: Instant::now(), usual_purge_delay_ms });
 }
 
-/// Notes a shortage if resident memory is critical. This is for work that allocates much within one tick.
+/// Notes a shortage if resident memory is critical, and returns whether it is. This is for work that allocates much
+/// within one tick.
 #[cold]
-pub(crate) fn check_for_shortage() {
+pub(crate) fn check_for_shortage() -> bool {
     let margin = Margin::now();
     let critical_bytes = margin.critical_bytes(memory::data_bytes());
-    let is_short = |now: Resident| now.total_bytes + margin.measured_kernel_bytes > critical_bytes;
-    if Resident::now().is_ok_and(is_short) {
+    let is_short = Resident::now().is_ok_and(|now| now.total_bytes + margin.measured_kernel_bytes > critical_bytes);
+    if is_short {
         note_shortage();
     }
+    is_short
 }
 
 fn review_shortage() {

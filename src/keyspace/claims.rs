@@ -66,7 +66,7 @@ pub(super) struct StrayAccesses {
 }
 
 impl Keyspace {
-    pub(crate) fn has_borrowed_keys(&self) -> bool {
+    pub(super) fn has_borrowed_keys(&self) -> bool {
         !self.claims.0.is_empty()
     }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::common::cgroup::ControlGroup;
-use crate::common::{Conn, Rng};
+use crate::common::{Conn, Rng, info_number};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Containers for a `maxmemory` of 64 MiB. Small borrowed values need more, because nothing compacts their pages.
@@ -54,6 +54,23 @@ fn a_script_edits_undeclared_values_of_other_shards() {
     append_to_all(4, ROOMY_BYTES, SMALL, |conn, keys| {
         let script = "for number = 0, ARGV[1] - 1 do redis.call('append', 'k' .. number, 'x') end";
         assert!(conn.argv(&["EVAL", script, "0", &keys.len().to_string()]).is_nil());
+    });
+}
+
+#[test]
+fn a_borrowed_value_in_steady_use_is_not_spilled_after_each_edit() {
+    append_to_all(4, 256 << 20, LARGE, |conn, keys| {
+        let before = info_number(conn, "tier_spilled_bytes");
+        conn.ok("WATCH other");
+        conn.ok("MULTI");
+        keys.iter().for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
+        // The last edits restore the first bit, which is 0 in text.
+        for round in 1..=1000 {
+            keys[keys.len() / 2..][..4].iter().for_each(|key| _ = conn.ok(&format!("SETBIT {key} 0 {}", round % 2)));
+        }
+        conn.ok("EXEC");
+        let spilled = info_number(conn, "tier_spilled_bytes") - before;
+        assert!(spilled < (2 * LARGE.count * LARGE.bytes.end) as u64, "{spilled}");
     });
 }
 

@@ -9,6 +9,7 @@ mod fetching;
 mod moving;
 mod spilling;
 
+use hashbrown::HashSet;
 pub(crate) use moving::Move;
 
 use super::ValueRef;
@@ -32,6 +33,8 @@ pub(crate) struct Tiering {
     pub deferred: Option<Stub>,
     /// The memory that edits of cold values have taken in this tick. For borrowed keys, since none was borrowed.
     pub warmed_bytes: usize,
+    /// The hashes of the borrowed keys that were spilled in that time.
+    spilled: HashSet<u64>,
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,
     pub packer: Packer,

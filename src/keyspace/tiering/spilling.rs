@@ -129,8 +129,9 @@ impl Keyspace {
         freed_bytes
     }
 
-    /// Spills the value of a key that this shard has borrowed for writing.
-    pub(crate) fn spill_borrowed(&mut self, borrowed: &mut Keyspace, db: usize, key: &[u8]) {
+    /// Spills the value of a key that this shard has borrowed for writing. A value that is edited again is probably in
+    /// steady use, so it then stays unless memory `is_critical`.
+    pub(crate) fn spill_borrowed(&mut self, borrowed: &mut Keyspace, db: usize, key: &[u8], is_critical: bool) {
         let hash = self.hasher.hash(key);
         let Some(table) = borrowed.tables.get_mut(db) else { return };
         let Some(place) = table.find(hash, key) else { return };
@@ -138,10 +139,19 @@ impl Keyspace {
         if !entry.is_lent()
             && !undo_log::needs_in_memory(|| hash)
             && let Some(len) = entry.spillable_len(self.tiering.takes_collections)
+            && (borrowed.tiering.spilled.insert(hash.hash) || is_critical)
             && entry.spill(&mut self.tiering.packer, &mut self.compressor).is_some()
         {
             rare_path!("a borrowed value is spilled");
             lazy_free::keep_pace_with(len);
+        }
+    }
+
+    /// Forgets what the borrowed keys have loaded and spilled, once all have returned.
+    #[inline]
+    pub(crate) fn forget_returned_keys(&mut self) {
+        if self.tiering.warmed_bytes > 0 && !self.has_borrowed_keys() {
+            (self.tiering.warmed_bytes, self.tiering.spilled) = Default::default();
         }
     }
 }

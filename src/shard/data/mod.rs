@@ -282,8 +282,8 @@ impl Data {
     /// are borrowed again before their owners can spill much.
     pub(super) fn end_borrowing(&mut self) {
         self.absorb_borrowed_stats();
-        if let Some(borrowed) = self.borrowed.as_mut().filter(|borrowed| !borrowed.has_borrowed_keys()) {
-            borrowed.tiering.warmed_bytes = 0;
+        if let Some(borrowed) = &mut self.borrowed {
+            borrowed.forget_returned_keys();
         }
     }
 

@@ -392,11 +392,11 @@ impl Data {
         let is_due = exceeds(borrowed.tiering.warmed_bytes, margin.limit / BORROWED_WARMED_DIVISOR)
             && Resident::now().is_ok_and(|now| exceeds(now.total_bytes, margin.safe_data_bytes()));
         let Some(tier) = tier_with_room().filter(|_| is_due) else { return };
-        resident::check_for_shortage();
+        let is_critical = resident::check_for_shortage();
         self.keyspace.tiering.packer.bypasses_queue = !tier.queue.takes_writes();
         for_each_claim(env.commands.get(call.id), args, call.database, |db, key, changes| {
             if changes {
-                self.keyspace.spill_borrowed(borrowed, db, key);
+                self.keyspace.spill_borrowed(borrowed, db, key, is_critical);
             }
         });
         self.keyspace.tiering.packer.bypasses_queue = false;
