@@ -17,7 +17,8 @@ const WARM_BYTES: usize = 12_000;
 const READ_DELAY: Duration = Duration::from_millis(150);
 
 /// Each client reads the warm values between two cold ones of its own, unless `own_bytes` is 0. A PING follows.
-fn read_in_bursts(shards: usize, own_bytes: usize) {
+/// The node does not run for `pause` while the clients read.
+fn read_in_bursts(shards: usize, own_bytes: usize, pause: Duration) {
     let Some(container) = Container::new(128 << 20) else { return skip("unshare cannot create a mount namespace") };
     let args = format!("--shards {shards} --shards-balance no --maxmemory 8mb --tier-dir . --tier-size 1gb");
     let args = Vec::from_iter(args.split(' ').chain(["--enable-debug-command", "yes"]));
@@ -54,6 +55,12 @@ fn read_in_bursts(shards: usize, own_bytes: usize) {
                     assert_eq!(reader.read().unwrap().text(), "PONG");
                 });
             }
+            if !pause.is_zero() {
+                std::thread::sleep(2 * READ_DELAY);
+                server.signal(libc::SIGSTOP);
+                std::thread::sleep(pause);
+                server.signal(libc::SIGCONT);
+            }
         });
     }
     assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
@@ -63,17 +70,22 @@ fn read_in_bursts(shards: usize, own_bytes: usize) {
 
 #[test]
 fn replies_from_several_shards_stay_within_the_headroom() {
-    read_in_bursts(4, 0);
+    read_in_bursts(4, 0, Duration::ZERO);
 }
 
 #[test]
 fn short_cold_values_do_not_double_the_replies() {
-    [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, WARM_BYTES));
+    [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, WARM_BYTES, Duration::ZERO));
 }
 
 #[test]
 fn fetches_continue_while_their_replies_fill_the_headroom() {
-    [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, 200_000));
+    [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, 200_000, Duration::ZERO));
+}
+
+#[test]
+fn a_pause_of_the_node_closes_no_reader() {
+    [1, 4].into_iter().for_each(|shards| read_in_bursts(shards, 200_000, Duration::from_millis(1200)));
 }
 
 #[test]

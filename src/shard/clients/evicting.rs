@@ -1,6 +1,7 @@
 //! Client eviction: closes the node's largest clients when all clients together exceed `maxmemory-clients`, or when the
 //! headroom is short. In the second case, a client must hold memory and be in the way, unless the shortage is fatal.
-//! It is in the way if it has stalled, or if it reads slowly while even the smallest work must wait.
+//! It is in the way if it has stalled, or if it reads slowly while even the smallest work must wait. The time in
+//! which its shard did not run is not held against it.
 //!
 //! The shard that notices the excess asks all shards for their largest clients, and then has them closed.
 //!
@@ -35,6 +36,8 @@ use crate::types::retired;
 
 /// A smaller client is never closed for headroom.
 const MIN_CLOSED_BYTES: usize = 16 << 10;
+/// A shorter gap between two runs of housekeeping is no pause.
+const MIN_PAUSE_MS: u64 = 300;
 
 /// The reason for closing clients.
 #[derive(Clone, Copy)]
@@ -95,10 +98,10 @@ impl Excess {
         }
     }
 
-    fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64) -> bool {
-        let output = &client.output;
-        let reads_slowly = output.sending_bytes > 0 && now_ms.abs_diff(output.send_began_ms) >= CLOSABLE_AFTER_MS;
-        is_stalled(io, client, now_ms)
+    fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64, pause: ShardPause) -> bool {
+        let (output, patience_ms) = (&client.output, CLOSABLE_AFTER_MS + pause.recent_ms(now_ms));
+        let reads_slowly = output.sending_bytes > 0 && now_ms.abs_diff(output.send_began_ms) >= patience_ms;
+        is_stalled_for(io, client, now_ms, patience_ms)
             || reads_slowly && matches!(self, Excess::Headroom { urgency, .. } if urgency >= Urgency::Starved)
     }
 
@@ -111,15 +114,48 @@ impl Excess {
     }
 }
 
+/// The last time in which a shard did not run its housekeeping, because of a slow command or a lack of CPU time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ShardPause {
+    ran_ms: Option<u64>,
+    ended_ms: u64,
+    length_ms: u64,
+}
+
+impl ShardPause {
+    pub(super) fn note_run(&mut self, now_ms: u64) {
+        if self.current_ms(now_ms) > 0 {
+            (self.length_ms, self.ended_ms) = (self.recent_ms(now_ms), now_ms);
+        }
+        self.ran_ms = Some(now_ms);
+    }
+
+    fn current_ms(self, now_ms: u64) -> u64 {
+        self.ran_ms.map(|ran_ms| now_ms.saturating_sub(ran_ms)).filter(|gap_ms| *gap_ms >= MIN_PAUSE_MS).unwrap_or(0)
+    }
+
+    /// Returns the length of a pause from which clients have not had [`CLOSABLE_AFTER_MS`] to recover, or 0.
+    fn recent_ms(self, now_ms: u64) -> u64 {
+        match self.current_ms(now_ms) {
+            0 if now_ms < self.ended_ms + CLOSABLE_AFTER_MS => self.length_ms,
+            current_ms => current_ms,
+        }
+    }
+}
+
 /// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
 pub(super) fn is_stalled(io: &mut ShardIo, client: &mut Client, now_ms: u64) -> bool {
+    is_stalled_for(io, client, now_ms, CLOSABLE_AFTER_MS)
+}
+
+fn is_stalled_for(io: &mut ShardIo, client: &mut Client, now_ms: u64, patience_ms: u64) -> bool {
     if client.waits_for_node() {
         client.output.held_ms = now_ms;
     }
     let output = &mut client.output;
     if output.sending_bytes == 0 {
         // After a slow command, the shard may not have seen the client's input yet.
-        return now_ms.abs_diff(client.traffic.active_ms.max(output.held_ms)) >= CLOSABLE_AFTER_MS
+        return now_ms.abs_diff(client.traffic.active_ms.max(output.held_ms)) >= patience_ms
             && !(io.is_receiving(client.socket) && io.unread_bytes(client.socket) > 0);
     }
     // A send reports progress only when a third of the kernel's buffer is free, which can take a slow reader seconds.
@@ -129,7 +165,7 @@ pub(super) fn is_stalled(io: &mut ShardIo, client: &mut Client, now_ms: u64) -> 
             output.sent_ms = now_ms;
         }
     }
-    now_ms.abs_diff(output.sent_ms) >= CLOSABLE_AFTER_MS
+    now_ms.abs_diff(output.sent_ms) >= patience_ms
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,13 +194,14 @@ fn survey_clients(
     registry: &Registry,
     io: &mut ShardIo,
     excess: Excess,
+    pause: ShardPause,
 ) -> Survey {
     let mut survey = Survey::default();
     let now_ms = env.now.steady_ms;
     for connection in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
         let bytes = excess.bytes_of(registry, connection);
         let client = &mut connection.client;
-        let is_in_the_way = bytes >= MIN_CLOSED_BYTES && excess.is_in_the_way(io, client, now_ms);
+        let is_in_the_way = bytes >= MIN_CLOSED_BYTES && excess.is_in_the_way(io, client, now_ms, pause);
         survey.bytes += bytes;
         survey.largest = survey.largest.max(bytes);
         survey.in_the_way += if is_in_the_way { bytes } else { 0 };
@@ -215,7 +252,14 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     while let Some(excess) = core.with(find) {
         let live = core.with(|shard, _| shard.env.live.clone());
         let survey = move |shard: &mut Shard, io: &mut ShardIo| {
-            survey_clients(&shard.env, &mut shard.clients, shard.pubsub.registry(), io, excess)
+            survey_clients(
+                &shard.env,
+                &mut shard.clients,
+                shard.pubsub.registry(),
+                io,
+                excess,
+                shard.client_memory.shard_pause,
+            )
         };
         let mut chosen = choose(excess, on_each(&core, &live, survey).await);
         // The shortage may have been the peak of one command, which has ended meanwhile.
@@ -303,7 +347,8 @@ impl Shard {
     /// Closes a chosen client, unless it has left, become exempt or freed most of its memory meanwhile.
     fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
         let Some(connection) = self.clients.get_mut(socket) else { return };
-        let is_in_the_way = excess.is_in_the_way(io, &mut connection.client, self.env.now.steady_ms);
+        let is_in_the_way =
+            excess.is_in_the_way(io, &mut connection.client, self.env.now.steady_ms, self.client_memory.shard_pause);
         if excess.may_close(&connection.client, is_in_the_way)
             && excess.bytes_of(self.pubsub.registry(), connection) > bytes / 2
         {

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::credit::{CreditQueue, Pass};
+use super::evicting::ShardPause;
 use super::postponing::UnreadSockets;
 use crate::base::memory;
 use crate::base::swarm::threshold;
@@ -89,6 +90,7 @@ pub(in crate::shard) struct ClientMemory {
     /// The change in this shard's charges that the node's sum does not include yet.
     unpublished_bytes: isize,
     pub(super) unread: UnreadSockets,
+    pub(super) shard_pause: ShardPause,
     /// Whether requests need credit, because the headroom has recently been tight.
     pub(super) limits_intake: bool,
     /// Whether the write log was on at the last housekeeping.
