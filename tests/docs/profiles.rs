@@ -42,3 +42,15 @@ fn the_server_and_the_suites_link_no_unoptimised_crate() {
         .collect();
     assert!(unoptimised.is_empty(), "the server or the suites link {unoptimised:?}");
 }
+
+/// `cargo remove` silently deletes the settings of every package that is no direct dependency, Basalt included.
+#[test]
+fn the_settings_that_shorten_a_build_are_present() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    for (table, setting) in [
+        ("profile.dev.package", ("basalt.opt-level", "1")),
+        ("profile.release.package", ("clap_builder.opt-level", "0")),
+    ] {
+        assert!(settings(&manifest, table).any(|found| found == setting), "[{table}] lacks {setting:?}");
+    }
+}
