@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::common::cgroup::ControlGroup;
-use crate::common::{Conn, Rng, info_number};
+use crate::common::{Conn, Rng, Server, info_number};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Containers for a `maxmemory` of 64 MiB. Small borrowed values need more, because nothing compacts their pages.
@@ -59,19 +59,28 @@ fn a_script_edits_undeclared_values_of_other_shards() {
 
 #[test]
 fn a_borrowed_value_in_steady_use_is_not_spilled_after_each_edit() {
-    append_to_all(4, 256 << 20, LARGE, |conn, keys| {
-        let before = info_number(conn, "tier_spilled_bytes");
-        conn.ok("WATCH other");
-        conn.ok("MULTI");
-        keys.iter().for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
-        // The last edits restore the first bit, which is 0 in text.
-        for round in 1..=1000 {
-            keys[keys.len() / 2..][..4].iter().for_each(|key| _ = conn.ok(&format!("SETBIT {key} 0 {}", round % 2)));
-        }
-        conn.ok("EXEC");
-        let spilled = info_number(conn, "tier_spilled_bytes") - before;
-        assert!(spilled < (2 * LARGE.count * LARGE.bytes.end) as u64, "{spilled}");
-    });
+    const VALUE_BYTES: usize = 50_000;
+    const STEADY_BYTES: usize = 500_000;
+    const EDITS: usize = 2000;
+    let Some(group) = ControlGroup::new(256 << 20) else { return };
+    let (_server, mut conn) = start(&group, 4, "192mb");
+    let text = random_text(&mut Rng::new(1), STEADY_BYTES);
+    let keys = Vec::from_iter((0..6000).map(|number| format!("k{number}")));
+    let steady = ["log{a}", "log{b}", "log{c}", "log{d}"];
+    keys.iter().for_each(|key| assert!(!conn.argv(&["SET", key, &text[..VALUE_BYTES]]).is_error()));
+    steady.iter().for_each(|key| assert!(!conn.argv(&["SET", key, &text]).is_error()));
+
+    let before = info_number(&mut conn, "tier_spilled_bytes");
+    conn.ok("WATCH other");
+    conn.ok("MULTI");
+    keys[..1500].iter().for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
+    steady.iter().cycle().take(EDITS).for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
+    conn.ok("EXEC");
+    let spilled = info_number(&mut conn, "tier_spilled_bytes") - before;
+    assert!(spilled < (keys.len() * VALUE_BYTES) as u64, "{spilled}");
+    for key in steady {
+        assert!(conn.ok(&format!("GET {key}")).text() == text.clone() + &"x".repeat(EDITS / steady.len()), "{key}");
+    }
 }
 
 fn in_a_block(conn: &mut Conn, keys: &[String]) {
@@ -83,17 +92,10 @@ fn in_a_block(conn: &mut Conn, keys: &[String]) {
 /// Stores the values, lets `append` add an `x` to each, and checks them.
 fn append_to_all(shards: usize, container_bytes: u64, values: Values, append: impl FnOnce(&mut Conn, &[String])) {
     let Some(group) = ControlGroup::new(container_bytes) else { return };
-    let launch = group.launch();
-    let args = format!(
-        "--shards {shards} --shards-active {shards} --maxmemory 64mb --tier-dir {} --tier-size 2gb",
-        launch.dir().display()
-    );
-    let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
-    let mut conn = server.conn();
-    conn.set_timeout(TIMEOUT);
+    let (_server, mut conn) = start(&group, shards, "64mb");
     let mut rng = Rng::new(1);
     let Range { start, end } = values.bytes;
-    let text: String = (0..end).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
+    let text = random_text(&mut rng, end);
     let keys = Vec::from_iter((0..values.count).map(|number| format!("k{number}")));
     let texts = Vec::from_iter(keys.iter().map(|_| &text[..start + rng.below(end - start)]));
     for (key, text) in keys.iter().zip(&texts) {
@@ -103,4 +105,20 @@ fn append_to_all(shards: usize, container_bytes: u64, values: Values, append: im
     for (key, text) in keys.iter().zip(&texts) {
         assert!(conn.ok(&format!("GET {key}")).text() == format!("{text}x"), "{key}");
     }
+}
+
+fn start(group: &ControlGroup, shards: usize, maxmemory: &str) -> (Server, Conn) {
+    let launch = group.launch();
+    let args = format!(
+        "--shards {shards} --shards-active {shards} --maxmemory {maxmemory} --tier-dir {} --tier-size 2gb",
+        launch.dir().display()
+    );
+    let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();
+    let conn = server.conn();
+    conn.set_timeout(TIMEOUT);
+    (server, conn)
+}
+
+fn random_text(rng: &mut Rng, bytes: usize) -> String {
+    (0..bytes).map(|_| char::from(b'!' + rng.below(90) as u8)).collect()
 }
