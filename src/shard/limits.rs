@@ -141,6 +141,12 @@ pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
 pub const STALLED_MS: u64 = 10;
 /// The time without progress after which such a client may be closed.
 pub const CLOSABLE_AFTER_MS: u64 = 1000;
+/// The least gap between two runs of a shard's housekeeping that is added to that time.
+pub const MIN_PAUSE_MS: u64 = 300;
+
+/// The cold values that a block or script may load from other shards, as a fraction of the container. Beyond that, it
+/// spills the values that it edits while memory is short.
+pub const BORROWED_WARMED_DIVISOR: usize = 16;
 
 /// The least effective `maxmemory-clients`, as in Redis. With less, no client could correct the setting.
 pub const MIN_MAXMEMORY_CLIENTS_BYTES: usize = 128 * 1024;

@@ -188,6 +188,14 @@ fn clients() -> Table {
             CLOSED,
         )
         .row(
+            "time in which a client that holds memory makes no progress, while the headroom is short",
+            format!("{} s", shard::CLOSABLE_AFTER_MS / 1000),
+            format!(
+                "The node closes the connection and logs it. A pause of the node of at least {} ms is added to the time.",
+                shard::MIN_PAUSE_MS
+            ),
+        )
+        .row(
             "memory in transit beyond the headroom",
             "1/16 of the memory",
             "The node closes the largest clients, even if they read, and logs it.",
@@ -490,6 +498,11 @@ fn ssd_tier() -> Table {
             "values that wait to be written",
             queue_bytes(tier::MAX_UNWRITTEN_EXTENTS * tier::EXTENT_BYTES),
             "Further values stay in memory. At `maxmemory`, clients that write [wait](waiting-writers.md).",
+        )
+        .row(
+            "cold values of other shards that one block or script edits",
+            format!("1/{} of the container", shard::BORROWED_WARMED_DIVISOR),
+            "While memory is short, each further value returns to the disk right after its edit.",
         )
         .row(
             "time in which the disk finishes no write, or no read",

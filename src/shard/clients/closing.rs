@@ -5,13 +5,13 @@ use std::os::fd::RawFd;
 
 use tracing::{info, warn};
 
-use super::evicting::is_stalled;
+use super::stalls::is_stalled;
 use super::tls::end_if_worn_out;
 use crate::runtime::{SocketId, detect_hang_ups};
 use crate::session::client::{Connection, HeldBackOn, PauseReason};
 use crate::shard::cluster::stranded;
 use crate::shard::data::tier;
-use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
+use crate::shard::limits::{CLOSABLE_AFTER_MS, HANDSHAKE_TIMEOUT_MS};
 use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
 
@@ -74,7 +74,9 @@ impl Shard {
         let mut stalled = Vec::new();
         for connection in self.clients.sweep() {
             let client = &mut connection.client;
-            if (client.credit.grant.is_some() || client.output.sending_bytes > 0) && is_stalled(io, client, now_ms) {
+            if (client.credit.grant.is_some() || client.output.sending_bytes > 0)
+                && is_stalled(io, client, now_ms, CLOSABLE_AFTER_MS)
+            {
                 client.credit.grant = None;
             }
             let silent_ms =

@@ -23,9 +23,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use tracing::warn;
 
-use super::evicting::is_stalled;
 use super::intake::request_bytes;
 use super::memory::ClientMemory;
+use super::stalls::is_stalled;
 use crate::base::resident;
 use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Headroom;
@@ -148,7 +148,7 @@ impl PassHolder {
     ) -> bool {
         let Connection { input, client } = connection;
         let held_ms = now_ms.abs_diff(self.since_ms);
-        if held_ms >= CLOSABLE_AFTER_MS && is_stalled(io, client, now_ms) {
+        if held_ms >= CLOSABLE_AFTER_MS && is_stalled(io, client, now_ms, CLOSABLE_AFTER_MS) {
             return false;
         }
         let is_unfinished = is_unanswered(input, client, self.request);

@@ -1,7 +1,6 @@
 //! Client eviction: closes the node's largest clients when all clients together exceed `maxmemory-clients`, or when the
 //! headroom is short. In the second case, a client must hold memory and be in the way, unless the shortage is fatal.
-//! It is in the way if it has stalled, or if it reads slowly while even the smallest work must wait. The time in
-//! which its shard did not run is not held against it.
+//! It is in the way if it has stalled, or if it reads slowly while even the smallest work must wait.
 //!
 //! The shard that notices the excess asks all shards for their largest clients, and then has them closed.
 //!
@@ -18,16 +17,15 @@ use tracing::{info, warn};
 
 use super::intake::request_bytes;
 use super::memory::{ClientMemory, input_bytes, total_bytes};
+use super::stalls::{ShardPause, is_stalled};
 use crate::base::memory;
 use crate::base::transit::Headroom;
 use crate::observe::stats::Counters;
 use crate::pubsub::Registry;
-use crate::runtime::{Core, ExecutorId, SocketId, unsent_bytes};
+use crate::runtime::{Core, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{
-    CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS, MIN_CREDIT_BYTES, STALLED_MS,
-};
+use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, MIN_CREDIT_BYTES};
 use crate::shard::mesh::tasks::on_each;
 use crate::shard::pipeline::admission::acl::loggable_line;
 use crate::shard::server::describe_connection;
@@ -36,8 +34,6 @@ use crate::types::retired;
 
 /// A smaller client is never closed for headroom.
 const MIN_CLOSED_BYTES: usize = 16 << 10;
-/// A shorter gap between two runs of housekeeping is no pause.
-const MIN_PAUSE_MS: u64 = 300;
 
 /// The reason for closing clients.
 #[derive(Clone, Copy)]
@@ -99,9 +95,9 @@ impl Excess {
     }
 
     fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64, pause: ShardPause) -> bool {
-        let (output, patience_ms) = (&client.output, CLOSABLE_AFTER_MS + pause.recent_ms(now_ms));
+        let (output, patience_ms) = (&client.output, pause.patience_ms(now_ms));
         let reads_slowly = output.sending_bytes > 0 && now_ms.abs_diff(output.send_began_ms) >= patience_ms;
-        is_stalled_for(io, client, now_ms, patience_ms)
+        is_stalled(io, client, now_ms, patience_ms)
             || reads_slowly && matches!(self, Excess::Headroom { urgency, .. } if urgency >= Urgency::Starved)
     }
 
@@ -112,60 +108,6 @@ impl Excess {
         };
         !is_spared && !client.disconnected && client.replica_handover.is_none()
     }
-}
-
-/// The last time in which a shard did not run its housekeeping, because of a slow command or a lack of CPU time.
-#[derive(Clone, Copy, Default)]
-pub(super) struct ShardPause {
-    ran_ms: Option<u64>,
-    ended_ms: u64,
-    length_ms: u64,
-}
-
-impl ShardPause {
-    pub(super) fn note_run(&mut self, now_ms: u64) {
-        if self.current_ms(now_ms) > 0 {
-            (self.length_ms, self.ended_ms) = (self.recent_ms(now_ms), now_ms);
-        }
-        self.ran_ms = Some(now_ms);
-    }
-
-    fn current_ms(self, now_ms: u64) -> u64 {
-        self.ran_ms.map(|ran_ms| now_ms.saturating_sub(ran_ms)).filter(|gap_ms| *gap_ms >= MIN_PAUSE_MS).unwrap_or(0)
-    }
-
-    /// Returns the length of a pause from which clients have not had [`CLOSABLE_AFTER_MS`] to recover, or 0.
-    fn recent_ms(self, now_ms: u64) -> u64 {
-        match self.current_ms(now_ms) {
-            0 if now_ms < self.ended_ms + CLOSABLE_AFTER_MS => self.length_ms,
-            current_ms => current_ms,
-        }
-    }
-}
-
-/// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
-pub(super) fn is_stalled(io: &mut ShardIo, client: &mut Client, now_ms: u64) -> bool {
-    is_stalled_for(io, client, now_ms, CLOSABLE_AFTER_MS)
-}
-
-fn is_stalled_for(io: &mut ShardIo, client: &mut Client, now_ms: u64, patience_ms: u64) -> bool {
-    if client.waits_for_node() {
-        client.output.held_ms = now_ms;
-    }
-    let output = &mut client.output;
-    if output.sending_bytes == 0 {
-        // After a slow command, the shard may not have seen the client's input yet.
-        return now_ms.abs_diff(client.traffic.active_ms.max(output.held_ms)) >= patience_ms
-            && !(io.is_receiving(client.socket) && io.unread_bytes(client.socket) > 0);
-    }
-    // A send reports progress only when a third of the kernel's buffer is free, which can take a slow reader seconds.
-    if now_ms.abs_diff(output.sent_ms) >= STALLED_MS {
-        let kernel_bytes = io.fd(client.socket).map_or(0, unsent_bytes);
-        if std::mem::replace(&mut output.kernel_bytes, kernel_bytes) != kernel_bytes {
-            output.sent_ms = now_ms;
-        }
-    }
-    now_ms.abs_diff(output.sent_ms) >= patience_ms
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::credit::{CreditQueue, Pass};
-use super::evicting::ShardPause;
 use super::postponing::UnreadSockets;
+use super::stalls::ShardPause;
 use crate::base::memory;
 use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;

@@ -31,7 +31,7 @@ use crate::runtime::task::Sender;
 use crate::runtime::{Core, Signal, SocketId};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::limits::MIN_CREDIT_BYTES;
+use crate::shard::limits::{BORROWED_WARMED_DIVISOR, MIN_CREDIT_BYTES};
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
@@ -51,8 +51,6 @@ const SPILL_PERCENT: usize = 90;
 const MAX_WARM_BYTES: usize = usize::MAX;
 /// The cold bytes that the edits of one tick may bring into memory before they must make room themselves.
 const MAX_WARMED_BYTES: usize = 4 << 20;
-/// The same for the edits of borrowed keys, as a fraction of the container.
-const BORROWED_WARMED_DIVISOR: usize = 16;
 
 /// How long a client with cold replies may read nothing while the file is full.
 const MAX_COLD_STALL_MS: u64 = 10_000;
