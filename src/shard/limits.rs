@@ -141,11 +141,13 @@ pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
 pub const STALLED_MS: u64 = 10;
 /// The time without progress after which such a client may be closed.
 pub const CLOSABLE_AFTER_MS: u64 = 1000;
-/// The least gap between two runs of a shard's housekeeping that is added to that time.
+/// The least gap between two runs of a shard's housekeeping that is added to [`CLOSABLE_AFTER_MS`].
 pub const MIN_PAUSE_MS: u64 = 300;
+/// The most such pauses that are added, so that a shard that always pauses still closes a stalled client.
+pub const MAX_COUNTED_PAUSES: usize = 4;
 
-/// The cold values that a block or script may load from other shards, as a fraction of the container. Beyond that, it
-/// spills the values that it edits while memory is short.
+/// Once edits of borrowed cold values have taken this fraction of the container, their block or script spills them
+/// while memory is short.
 pub const BORROWED_WARMED_DIVISOR: usize = 16;
 
 /// The least effective `maxmemory-clients`, as in Redis. With less, no client could correct the setting.

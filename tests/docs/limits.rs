@@ -191,7 +191,9 @@ fn clients() -> Table {
             "time in which a client that holds memory makes no progress, while the headroom is short",
             format!("{} s", shard::CLOSABLE_AFTER_MS / 1000),
             format!(
-                "The node closes the connection and logs it. A pause of the node of at least {} ms is added to the time.",
+                "The node closes the largest such clients and logs it. Up to {} pauses of the client's shard, of at least \
+                 {} ms each, extend the time.",
+                shard::MAX_COUNTED_PAUSES,
                 shard::MIN_PAUSE_MS
             ),
         )
@@ -500,9 +502,9 @@ fn ssd_tier() -> Table {
             "Further values stay in memory. At `maxmemory`, clients that write [wait](waiting-writers.md).",
         )
         .row(
-            "cold values of other shards that one block or script edits",
+            "memory that one block or script takes to edit cold values of other shards",
             format!("1/{} of the container", shard::BORROWED_WARMED_DIVISOR),
-            "While memory is short, each further value returns to the disk right after its edit.",
+            "While memory is short, a further value returns to the disk after its first edit.",
         )
         .row(
             "time in which the disk finishes no write, or no read",

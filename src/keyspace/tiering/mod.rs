@@ -33,7 +33,7 @@ pub(crate) struct Tiering {
     pub deferred: Option<Stub>,
     /// The memory that edits of cold values have taken in this tick. For borrowed keys, since none was borrowed.
     pub warmed_bytes: usize,
-    /// The hashes of the borrowed keys that were spilled in that time. It has at most one per borrowed key.
+    /// The hashes of the borrowed keys that were spilled in that time.
     spilled: HashSet<u64>,
     pub spiller: spilling::Spiller,
     pub mover: moving::Mover,

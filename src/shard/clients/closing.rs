@@ -66,7 +66,7 @@ impl Shard {
         self.trim_reserve(io);
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now.steady_ms;
-        self.client_memory.shard_pause.note_run(now_ms);
+        self.client_memory.shard_pauses.note_run(now_ms);
         let mut idle = Vec::new();
         let mut silent = Vec::new();
         let mut to_check = Vec::new();

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::intake::request_bytes;
 use super::memory::{ClientMemory, input_bytes, total_bytes};
-use super::stalls::{ShardPause, is_stalled};
+use super::stalls::{ShardPauses, is_stalled};
 use crate::base::memory;
 use crate::base::transit::Headroom;
 use crate::observe::stats::Counters;
@@ -94,8 +94,8 @@ impl Excess {
         }
     }
 
-    fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64, pause: ShardPause) -> bool {
-        let (output, patience_ms) = (&client.output, pause.patience_ms(now_ms));
+    fn is_in_the_way(self, io: &mut ShardIo, client: &mut Client, now_ms: u64, pauses: ShardPauses) -> bool {
+        let (output, patience_ms) = (&client.output, pauses.patience_ms(now_ms));
         let reads_slowly = output.sending_bytes > 0 && now_ms.abs_diff(output.send_began_ms) >= patience_ms;
         is_stalled(io, client, now_ms, patience_ms)
             || reads_slowly && matches!(self, Excess::Headroom { urgency, .. } if urgency >= Urgency::Starved)
@@ -136,14 +136,14 @@ fn survey_clients(
     registry: &Registry,
     io: &mut ShardIo,
     excess: Excess,
-    pause: ShardPause,
+    pauses: ShardPauses,
 ) -> Survey {
     let mut survey = Survey::default();
     let now_ms = env.now.steady_ms;
     for connection in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
         let bytes = excess.bytes_of(registry, connection);
         let client = &mut connection.client;
-        let is_in_the_way = bytes >= MIN_CLOSED_BYTES && excess.is_in_the_way(io, client, now_ms, pause);
+        let is_in_the_way = bytes >= MIN_CLOSED_BYTES && excess.is_in_the_way(io, client, now_ms, pauses);
         survey.bytes += bytes;
         survey.largest = survey.largest.max(bytes);
         survey.in_the_way += if is_in_the_way { bytes } else { 0 };
@@ -200,7 +200,7 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
                 shard.pubsub.registry(),
                 io,
                 excess,
-                shard.client_memory.shard_pause,
+                shard.client_memory.shard_pauses,
             )
         };
         let mut chosen = choose(excess, on_each(&core, &live, survey).await);
@@ -290,7 +290,7 @@ impl Shard {
     fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
         let Some(connection) = self.clients.get_mut(socket) else { return };
         let is_in_the_way =
-            excess.is_in_the_way(io, &mut connection.client, self.env.now.steady_ms, self.client_memory.shard_pause);
+            excess.is_in_the_way(io, &mut connection.client, self.env.now.steady_ms, self.client_memory.shard_pauses);
         if excess.may_close(&connection.client, is_in_the_way)
             && excess.bytes_of(self.pubsub.registry(), connection) > bytes / 2
         {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::credit::{CreditQueue, Pass};
 use super::postponing::UnreadSockets;
-use super::stalls::ShardPause;
+use super::stalls::ShardPauses;
 use crate::base::memory;
 use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
@@ -90,7 +90,7 @@ pub(in crate::shard) struct ClientMemory {
     /// The change in this shard's charges that the node's sum does not include yet.
     unpublished_bytes: isize,
     pub(super) unread: UnreadSockets,
-    pub(super) shard_pause: ShardPause,
+    pub(super) shard_pauses: ShardPauses,
     /// Whether requests need credit, because the headroom has recently been tight.
     pub(super) limits_intake: bool,
     /// Whether the write log was on at the last housekeeping.

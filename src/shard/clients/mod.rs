@@ -6,7 +6,7 @@
 //!   `reserve.rs` admits a group's members beyond `maxclients`.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
 //! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, and
-//!   `evicting.rs` closes the largest clients. `stalls.rs` decides whether it has stalled.
+//!   `evicting.rs` closes the largest clients. `stalls.rs` decides whether a client has stalled.
 //! - `credit.rs` makes it wait for headroom: for a request in `intake.rs`, and for a reply in `replies.rs`.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses. `short_load.rs` holds them
 //!   while a starting node loads small files.

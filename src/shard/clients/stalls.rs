@@ -1,40 +1,35 @@
-//! Decides whether a client has stalled. It is not closed for the time in which its shard did not run. It may lose its
-//! credit in that time, because clients of other shards wait for that.
+//! Decides whether a client has stalled. A pause of its shard gives the client more time before it is closed. The
+//! client may still lose its credit during a pause, because clients of other shards wait for credit.
 
 use crate::runtime::unsent_bytes;
 use crate::session::client::Client;
 use crate::shard::ShardIo;
-use crate::shard::limits::{CLOSABLE_AFTER_MS, MIN_PAUSE_MS, STALLED_MS};
+use crate::shard::limits::{CLOSABLE_AFTER_MS, MAX_COUNTED_PAUSES, MIN_PAUSE_MS, STALLED_MS};
 
-/// The longest recent time in which a shard did not run its housekeeping, because of a slow command or a lack of CPU
-/// time. A pause is recent until clients have had [`CLOSABLE_AFTER_MS`] to recover from it.
+/// The last times in which a shard did not run its housekeeping, because of a slow command or a lack of CPU time.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ShardPause {
+pub(super) struct ShardPauses {
     ran_ms: Option<u64>,
-    ended_ms: u64,
-    length_ms: u64,
+    /// The start and the end of each pause, latest first.
+    spans_ms: [(u64, u64); MAX_COUNTED_PAUSES],
 }
 
-impl ShardPause {
+impl ShardPauses {
     pub(super) fn note_run(&mut self, now_ms: u64) {
-        let current_ms = self.current_ms(now_ms);
-        if current_ms >= self.recent_ms(now_ms) {
-            (self.length_ms, self.ended_ms) = (current_ms, now_ms);
+        if let Some(ran_ms) = self.ran_ms.replace(now_ms).filter(|ran_ms| now_ms >= ran_ms + MIN_PAUSE_MS) {
+            self.spans_ms.rotate_right(1);
+            self.spans_ms[0] = (ran_ms, now_ms);
         }
-        self.ran_ms = Some(now_ms);
     }
 
-    /// Returns how long a client may make no progress before it may be closed.
-    pub(super) fn patience_ms(self, now_ms: u64) -> u64 {
-        CLOSABLE_AFTER_MS + self.current_ms(now_ms).max(self.recent_ms(now_ms))
-    }
-
-    fn current_ms(self, now_ms: u64) -> u64 {
-        self.ran_ms.map(|ran_ms| now_ms.saturating_sub(ran_ms)).filter(|gap_ms| *gap_ms >= MIN_PAUSE_MS).unwrap_or(0)
-    }
-
-    fn recent_ms(self, now_ms: u64) -> u64 {
-        if now_ms < self.ended_ms + CLOSABLE_AFTER_MS { self.length_ms } else { 0 }
+    /// Returns how long a client may make no progress before it may be closed: the time that the shard took for its
+    /// last [`CLOSABLE_AFTER_MS`] of running.
+    pub(super) fn patience_ms(mut self, now_ms: u64) -> u64 {
+        // Housekeeping may not have run since the latest pause.
+        self.note_run(now_ms);
+        self.spans_ms.iter().fold(CLOSABLE_AFTER_MS, |patience_ms, (start_ms, end_ms)| {
+            if now_ms < end_ms + patience_ms { patience_ms + (end_ms - start_ms) } else { patience_ms }
+        })
     }
 }
 
@@ -63,24 +58,25 @@ pub(super) fn is_stalled(io: &mut ShardIo, client: &mut Client, now_ms: u64, pat
 mod tests {
     use super::*;
 
-    /// Returns the time that the shard adds to its patience after it has run at these times.
-    fn allowance_after(runs_ms: &[u64]) -> u64 {
-        let mut pause = ShardPause::default();
-        runs_ms.iter().for_each(|now_ms| pause.note_run(*now_ms));
-        pause.patience_ms(runs_ms[runs_ms.len() - 1]) - CLOSABLE_AFTER_MS
+    /// Returns the time that a shard adds to its patience at `now_ms`, after housekeeping at the other times.
+    fn allowance(runs_ms: &[u64], now_ms: u64) -> u64 {
+        let mut pauses = ShardPauses::default();
+        runs_ms.iter().for_each(|run_ms| pauses.note_run(*run_ms));
+        pauses.patience_ms(now_ms) - CLOSABLE_AFTER_MS
     }
 
     #[test]
-    fn a_pause_counts_for_a_second_after_its_end() {
-        assert_eq!(allowance_after(&[100, 399]), 0);
-        assert_eq!(allowance_after(&[100, 400]), 300);
-        assert_eq!(allowance_after(&[0, 5000, 5250, 5500, 5750, 5999]), 5000);
-        assert_eq!(allowance_after(&[0, 5000, 5250, 5500, 5750, 6000]), 0);
+    fn a_pause_counts_until_the_shard_has_run_for_a_second() {
+        assert_eq!(allowance(&[100], 399), 0);
+        assert_eq!(allowance(&[100], 400), 300);
+        assert_eq!(allowance(&[0, 5000, 5250, 5500, 5750], 5999), 5000);
+        assert_eq!(allowance(&[0, 5000, 5250, 5500, 5750], 6000), 0);
     }
 
     #[test]
-    fn a_short_pause_neither_replaces_nor_prolongs_a_long_one() {
-        assert_eq!(allowance_after(&[0, 5000, 5400]), 5000);
-        assert_eq!(allowance_after(&[0, 5000, 5400, 5800, 6200]), 400);
+    fn the_last_four_pauses_add_up() {
+        assert_eq!(allowance(&[0, 5000, 5900], 6000), 5900);
+        assert_eq!(allowance(&[0, 5000, 5400, 5800], 6200), 6200);
+        assert_eq!(allowance(&[0, 5000, 5400, 5800, 6200], 6600), 1600);
     }
 }
