@@ -7,9 +7,10 @@ use crate::differential::swarm::plan::{Plan, one_of};
 
 /// Each value has this many elements, so that a script saves only the parts that it changes.
 const ELEMENTS: usize = 600;
-/// `#` is an element, which exists half of the time. No edit gives the same result when it runs twice.
+/// `#` is an element, which exists half of the time. No edit gives the same result when it runs twice. Of two shards,
+/// each has one of the strings `b` and `t`, so a script borrows one wherever its client is.
 const EDITS: &str = "HINCRBY h # 1|HSETNX h # 1|HDEL h #|SADD s m#|SREM s m#|ZINCRBY z 1 #|ZREM z #|RPUSH l #|LPOP l|\
-    APPEND t #|SETBIT t # 1|EXPIRE h 9999 NX|PERSIST h";
+    APPEND b #|APPEND t #|SETBIT t # 1|EXPIRE h 9999 NX|PERSIST h";
 /// Ways to change the watched key `w` of database 1, or to leave it alone.
 const CHANGES: &str =
     "SWAPDB 1 2|SWAPDB 2 3|FLUSHDB|DEL w|MSET v 1 w 1|COPY w v|MOVE w 2|SELECT 2;MOVE w 1|SELECT 2;FLUSHDB";
@@ -20,7 +21,7 @@ pub(super) const RETRIES: Scene = Scene {
     paths: &["a script is rolled back"],
     min_plays: 2,
     play: |twins, rng| {
-        restart_scripts(twins, "", "5 h s z l t", rng);
+        restart_scripts(twins, "", "6 h s z l b t", rng);
         change_watched_keys(twins);
     },
 };
@@ -37,7 +38,7 @@ pub(super) const COLD_RETRIES: Scene = Scene {
 /// `pause` is a Lua expression after the edits. `keys` is what the scripts declare.
 fn restart_scripts(twins: &mut Twins, pause: &str, keys: &str, rng: &mut Rng) {
     let fill = (0..ELEMENTS).map(|n| format!("HSET h {n} 1;SADD s m{n};ZADD z 1 {n};RPUSH l {n};APPEND t {n:040};"));
-    twins.run_lines(&format!("FLUSHALL;{}", fill.collect::<String>()));
+    twins.run_lines(&format!("FLUSHALL;{}COPY t b", fill.collect::<String>()));
     for _ in 0..30 {
         let call = |_| {
             let edit = one_of(rng, EDITS).replace('#', &rng.below(2 * ELEMENTS).to_string());
