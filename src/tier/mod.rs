@@ -38,7 +38,7 @@ pub(crate) use jobs::{Job, OverdueRing, Write};
 pub use jobs::{MAX_UNWRITTEN_EXTENTS, WRITE_STALL_MS};
 use jobs::{PendingRead, Queue};
 pub use reader::{MAX_FETCHING_BYTES, MAX_SHORT_FETCH_BYTES};
-pub(crate) use reader::{Read, Reader, Values};
+pub(crate) use reader::{Read, Reader, Values, max_fetching_bytes};
 pub use reclaiming::MAX_DRAINED_PERCENT;
 use reclaiming::Rounds;
 pub use record::{MAX_VALUE_BYTES, MIN_COLD_BYTES};

@@ -25,6 +25,11 @@ const MAX_RUN_BYTES: u64 = 256 << 10;
 /// A run includes a gap of up to this many times the next record's length.
 const MAX_GAP_FACTOR: usize = 3;
 
+/// Returns [`MAX_FETCHING_BYTES`], or less in a small container.
+pub(crate) fn max_fetching_bytes() -> usize {
+    threshold!(MAX_FETCHING_BYTES).min(Margin::now().max_queue_bytes())
+}
+
 /// The result of a fetch, in the order of its stubs.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
@@ -213,7 +218,7 @@ impl<T> Reader<T> {
     }
 
     fn start_waiting(&mut self) {
-        while self.running_bytes < threshold!(MAX_FETCHING_BYTES).min(Margin::now().max_queue_bytes())
+        while self.running_bytes < max_fetching_bytes()
             && let Some((purpose, mut values)) = self.waiting.pop_front()
         {
             self.running_bytes += values.total_bytes(|stub| (self.size_of)(&purpose, stub));

@@ -1,10 +1,10 @@
-//! One block or script edits more cold data than its real control group holds, and the node survives.
+//! One block, script or command uses more cold data than its real control group holds, and the node survives.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use crate::common::cgroup::ControlGroup;
-use crate::common::{Conn, Rng, Server, info_number};
+use crate::common::{Conn, Kind, Node, Rng, Server, info_number};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Containers for a `maxmemory` of 64 MiB. Small borrowed values need more, because nothing compacts their pages.
@@ -83,6 +83,20 @@ fn a_borrowed_value_in_steady_use_is_not_spilled_after_each_edit() {
     }
 }
 
+#[test]
+fn a_digest_reads_large_values() {
+    let text = random_text(&mut Rng::new(1), LARGE.bytes.start);
+    let digest = |conn: &mut Conn| {
+        for number in 0..LARGE.count / 2 {
+            assert!(!conn.argv(&["SET", &format!("k{number}"), &text[number..]]).is_error());
+        }
+        conn.ok("DEBUG DIGEST")
+    };
+    let Some(group) = ControlGroup::new(TIGHT_BYTES) else { return };
+    let (_server, mut conn) = start(&group, 4, "64mb");
+    assert_eq!(digest(&mut conn), digest(&mut Node::start(Kind::Redis, &[]).conn()));
+}
+
 fn in_a_block(conn: &mut Conn, keys: &[String]) {
     conn.ok("MULTI");
     keys.iter().for_each(|key| _ = conn.ok(&format!("APPEND {key} x")));
@@ -110,7 +124,8 @@ fn append_to_all(shards: usize, container_bytes: u64, values: Values, append: im
 fn start(group: &ControlGroup, shards: usize, maxmemory: &str) -> (Server, Conn) {
     let launch = group.launch();
     let args = format!(
-        "--shards {shards} --shards-active {shards} --maxmemory {maxmemory} --tier-dir {} --tier-size 2gb",
+        "--shards {shards} --shards-active {shards} --maxmemory {maxmemory} --tier-dir {} --tier-size 2gb \
+         --enable-debug-command yes",
         launch.dir().display()
     );
     let server = launch.args(&args.split(' ').collect::<Vec<_>>()).start();

@@ -25,7 +25,7 @@ use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::shard::{Env, Shard};
 use crate::slots::{self, SlotMap};
-use crate::tier::{Unreadable, Values};
+use crate::tier::{Unreadable, Values, max_fetching_bytes};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::numbers::parse_f64;
 
@@ -447,7 +447,7 @@ fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Resu
 
 /// Returns the combined digest of this shard's keys for each non-empty database.
 fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>, Unreadable> {
-    /// The keys whose cold values are in memory at once.
+    /// The keys whose cold values are fetched together, unless they exceed [`max_fetching_bytes`].
     const KEYS_PER_FETCH: usize = 128;
     let mut digests = Vec::new();
     for database in 0..keyspace.databases() {
@@ -455,20 +455,21 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>
         let mut any = false;
         let mut cursor = 0;
         loop {
-            let (mut cold, mut stubs) = (Vec::new(), Vec::new());
+            let mut cold = Vec::new();
             let next =
                 keyspace.for_each_from(database, cursor, KEYS_PER_FETCH, env.now.unix_ms, |key, value, expiry| {
                     any = true;
                     match value {
                         Held::Warm(value) => joined.join(&digest::key_digest(key, value, expiry.into())),
-                        Held::Cold(stub) => {
-                            cold.push((key.to_vec(), expiry));
-                            stubs.push(stub.clone());
-                        }
+                        Held::Cold(stub) => cold.push((key.to_vec(), expiry, stub.clone())),
                     }
                 });
-            for ((key, expiry), (stub, bytes)) in cold.into_iter().zip(Values::read(stubs).iter()) {
-                joined.join(&stub.with_value(bytes?, |value| digest::key_digest(&key, value, expiry.into())));
+            let longest = cold.iter().map(|(_, _, stub)| stub.len()).fold(1, usize::max);
+            for batch in cold.chunks((max_fetching_bytes() / longest).max(1)) {
+                let values = Values::read(batch.iter().map(|(_, _, stub)| stub.clone()).collect());
+                for ((key, expiry, _), (stub, bytes)) in batch.iter().zip(values.iter()) {
+                    joined.join(&stub.with_value(bytes?, |value| digest::key_digest(key, value, (*expiry).into())));
+                }
             }
             match next {
                 Next::At(at) => cursor = at,
