@@ -147,10 +147,11 @@ fn encode(commands: &[Vec<&[u8]>]) -> Vec<u8> {
     bytes
 }
 
-/// Turns the error reply to a login into a clause for the operator.
+/// Turns the error reply to a login into a clause for the operator, which is safe to log.
 pub(crate) fn describe_refusal(line: &str) -> String {
     const MAX_QUOTED_CHARS: usize = 160;
     let quoted: String = line.trim_start_matches('-').chars().take(MAX_QUOTED_CHARS).collect();
+    let quoted = quoted.replace(char::is_control, "?");
     if line.contains("Unrecognized REPLCONF option") {
         "it has no 'group' directive".to_owned()
     } else if line.starts_with("-DENIED") {
@@ -177,6 +178,11 @@ mod tests {
 
     fn commands(text: &str) -> Vec<u8> {
         encode(&text.split(';').map(|line| line.split(' ').map(str::as_bytes).collect()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_refusal_is_quoted_without_control_characters() {
+        assert_eq!(describe_refusal("-ERR \x1b[2J\r\0"), "it answers 'ERR ?[2J??'");
     }
 
     #[test]

@@ -284,7 +284,7 @@ impl Attempt {
             let line: Vec<u8> = self.input.drain(..end).collect();
             let line = String::from_utf8_lossy(line.trim_ascii_end());
             if self.login.on_reply(&line) == Progress::Refused {
-                return Err(line.replace(char::is_control, "?"));
+                return Err(line.into_owned());
             }
         }
         Ok(true)
