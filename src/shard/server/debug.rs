@@ -464,11 +464,17 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Result<Vec<(u32, Digest)>
                         Held::Cold(stub) => cold.push((key.to_vec(), expiry, stub.clone())),
                     }
                 });
-            let longest = cold.iter().map(|(_, _, stub)| stub.len()).fold(1, usize::max);
-            for batch in cold.chunks((max_fetching_bytes() / longest).max(1)) {
-                let values = Values::read(batch.iter().map(|(_, _, stub)| stub.clone()).collect());
-                for ((key, expiry, _), (stub, bytes)) in batch.iter().zip(values.iter()) {
-                    joined.join(&stub.with_value(bytes?, |value| digest::key_digest(key, value, (*expiry).into())));
+            while !cold.is_empty() {
+                let (mut keys, mut stubs, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+                while batch_bytes <= max_fetching_bytes()
+                    && let Some((key, expiry, stub)) = cold.pop()
+                {
+                    batch_bytes += stub.len();
+                    keys.push((key, expiry));
+                    stubs.push(stub);
+                }
+                for ((key, expiry), (stub, bytes)) in keys.into_iter().zip(Values::read(stubs).iter()) {
+                    joined.join(&stub.with_value(bytes?, |value| digest::key_digest(&key, value, expiry.into())));
                 }
             }
             match next {
