@@ -30,6 +30,12 @@ pub(super) fn shutdown_read(fd: RawFd) {
     unsafe { libc::shutdown(fd, libc::SHUT_RD) };
 }
 
+/// Shuts down the sending side, so that the peer reads EOF after the data already sent.
+pub(super) fn shutdown_write(fd: RawFd) {
+    // SAFETY: the call only looks up the descriptor. It fails harmlessly if the connection is gone.
+    unsafe { libc::shutdown(fd, libc::SHUT_WR) };
+}
+
 /// Sends as much as fits without blocking, and returns the byte count. On a broken connection all bytes count as sent,
 /// and the next read reports the error.
 pub(super) fn send_now(fd: RawFd, bytes: &[u8]) -> usize {

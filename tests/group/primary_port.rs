@@ -1,13 +1,12 @@
 //! `group-primary-port`: any member leads any client to the primary.
 
 use crate::common::conn::encode;
-use crate::common::server::TempDir;
+use crate::common::tls::{ALICE, Client, Pki};
 use crate::common::{Conn, Launch, Reply, Rng, info_field, line_field, ok, pong, wait_until};
 use crate::group::operation::make_primary;
 use crate::group::support::Group;
 use std::io::Write;
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::Duration;
 
 fn port_of(group: &Group, member: usize) -> u16 {
@@ -463,22 +462,8 @@ fn protected_mode_and_maxclients_apply() {
     assert_error(through(&group, member).cmd("PING"), "max number of clients");
 }
 
-#[test]
-fn both_ports_speak_tls_and_check_client_certificates() {
-    let pki = TempDir::new();
-    let run = |line: &str| {
-        let mut words = line.split_whitespace();
-        let output = Command::new(words.next().unwrap()).args(words).current_dir(pki.path()).output().expect(line);
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
-    };
-    let new_key = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-    run(&format!("{new_key} -subj /CN=authority -keyout ca.key -out ca.crt"));
-    for name in ["member", "alice"] {
-        let leaf = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE";
-        run(&format!("{new_key} {leaf} -subj /CN={name} -keyout {name}.key -out {name}.crt"));
-    }
-    let [cert, key, ca] =
-        ["member.crt", "member.key", "ca.crt"].map(|name| pki.path().join(name).display().to_string());
+fn start_with_tls(pki: &Pki) -> Group {
+    let [cert, key, ca] = ["server.crt", "server.key", "ca.crt"].map(|name| pki.path(name));
     let mut group = with_ports(Group::prepare(
         3,
         &[
@@ -496,9 +481,18 @@ fn both_ports_speak_tls_and_check_client_certificates() {
         group[member].address = format!("127.0.0.1:{port}");
     }
     group.configure_group_lines();
-    let mut group = group.started();
+    group.started()
+}
+
+#[test]
+fn both_ports_speak_tls_and_check_client_certificates() {
+    let pki = Pki::new();
+    let mut group = start_with_tls(&pki);
     let primary = group.settle();
-    let cli = |port: u16, words: &str| run(&format!("redis-cli --tls --cacert ca.crt -p {port} {words}"));
+    let cli = |port: u16, words: &str| {
+        let output = pki.command(&format!("redis-cli --tls --cacert ca.crt -p {port} {words}")).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
     let as_alice = |port: u16, words: &str| cli(port, &format!("--cert alice.crt --key alice.key {words}"));
     for member in group.current() {
         let (port, sentinel) = (port_of(&group, member), group[member].sentinel_port);
@@ -512,4 +506,29 @@ fn both_ports_speak_tls_and_check_client_certificates() {
     group.others(0).into_iter().for_each(|member| group[member].kill());
     group.wait_for_field(0, "group_state", "no-quorum");
     assert!(as_alice(port_of(&group, 0), "PING").starts_with("NOQUORUM"));
+}
+
+/// Without it, libraries report a TLS error instead of a close.
+#[test]
+fn closed_and_refused_tls_clients_get_a_close_notification() {
+    let pki = Pki::new();
+    let mut group = start_with_tls(&pki);
+    let primary = group.settle();
+    let port = port_of(&group, primary);
+    // `s_client` fails if the stream ends without the notification.
+    let is_notified = |mut client: Client| {
+        client.read_to_end().expect("the node closes the connection");
+        client.process.wait().unwrap().success()
+    };
+    let mut busy = pki.connect(port, ALICE);
+    assert_eq!(busy.cmd("PING"), pong());
+    // The socket of a client with a recent reply lingers.
+    busy.send_raw("BLPOP none 0.1\r\n".repeat(500).as_bytes()).unwrap();
+    group.others(primary).into_iter().for_each(|member| group[member].kill());
+    assert!(is_notified(busy));
+
+    group.wait_for_field(primary, "group_state", "no-quorum");
+    let mut refused = pki.connect(port, ALICE);
+    assert_error(refused.read().unwrap(), "NOQUORUM");
+    assert!(is_notified(refused));
 }

@@ -7,12 +7,10 @@
 //! - This member ends a relay by ending the primary's input. The primary then sends its last replies and empties the
 //!   client's cache, which a relay cannot do within TLS. Only a deadline cuts a relay off.
 
-use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
-use socket2::SockRef;
 
 use crate::base::shrinking::{Map, Shrink};
 use crate::net::tls;
@@ -43,9 +41,8 @@ impl Side {
         }
         if !self.unsent.is_empty() {
             io.send(self.socket, Out::from(std::mem::take(&mut self.unsent)));
-        } else if are_last && let Some(fd) = io.borrow_fd(self.socket) {
-            // This fails only if the connection is broken, which the next receive reports.
-            let _ = SockRef::from(&fd).shutdown(Shutdown::Write);
+        } else if are_last {
+            io.end_output(self.socket);
             self.is_shut = true;
         }
     }

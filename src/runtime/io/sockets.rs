@@ -7,7 +7,7 @@ use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use super::{AnyDriver, Driver, Event, Io, Pending, SocketId, ask};
 use crate::base::shrinking::Shrink;
 use crate::resp::Out;
-use crate::runtime::descriptor::unread_bytes;
+use crate::runtime::descriptor::{shutdown_write, unread_bytes};
 use crate::runtime::socket::{ReceiveStep, Receiving};
 use crate::runtime::transport::{Detached, Layer, Transport};
 
@@ -221,6 +221,14 @@ impl<M> Io<M> {
         if let Some(socket) = self.open.socket(id) {
             socket.free_send_buffer();
         }
+    }
+
+    /// Sends the end of the stream, after the transport's close notification. Receiving goes on, and reports a broken
+    /// connection. No send may be in flight.
+    pub(crate) fn end_output(&mut self, id: SocketId) {
+        let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return };
+        socket.close_transport();
+        shutdown_write(socket.fd);
     }
 
     /// Closes the connection. No further event refers to this socket. The descriptor is closed once the kernel has

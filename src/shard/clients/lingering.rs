@@ -4,12 +4,9 @@
 //! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends
 //! its last output, then the end of the stream, and discards input until the peer closes or [`LINGER_TIMEOUT`] passes.
 
-use std::net::Shutdown;
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
-
-use socket2::SockRef;
 
 use crate::resp::{ColdOutput, Out};
 use crate::runtime::{Core, SocketId, detect_hang_ups};
@@ -146,8 +143,7 @@ fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
                 io.close(*socket);
                 return false;
             }
-            // This fails only if the connection is gone.
-            Some(_) => drop(io.borrow_fd(*socket).map(|fd| SockRef::from(&fd).shutdown(Shutdown::Write))),
+            Some(_) => io.end_output(*socket),
             None => {}
         }
         true

@@ -3,10 +3,8 @@
 //! The member logs in as for its other links, and asks for the client's session with `REPLCONF group-session`
 //! (`shard/server/group.rs`).
 
-use std::net::Shutdown;
 use std::time::Instant;
 
-use socket2::SockRef;
 use tracing::{debug, warn};
 
 use super::PrimaryView;
@@ -85,11 +83,8 @@ impl ClientLinks {
     pub(super) fn exchange(&mut self, io: &mut ShardIo, client: &mut Client, is_last: bool, reads: bool) {
         let Some(Upstream { stage: Stage::Open(link), unsent, .. }) = client.upstream.as_deref_mut() else { return };
         self.net.send(io, link.socket, &std::mem::take(unsent));
-        if is_last
-            && self.net.pending_bytes(link.socket) == 0
-            && let Some(fd) = io.borrow_fd(link.socket)
-        {
-            _ = SockRef::from(&fd).shutdown(Shutdown::Write);
+        if is_last && self.net.pending_bytes(link.socket) == 0 {
+            io.end_output(link.socket);
         }
         if reads { io.start_receiving(link.socket) } else { io.stop_receiving(link.socket) }
     }
