@@ -223,8 +223,8 @@ impl<M> Io<M> {
         }
     }
 
-    /// Sends the end of the stream, after the transport's close notification. Receiving goes on, and reports a broken
-    /// connection. No send may be in flight.
+    /// Sends the end of the stream, after the transport's close notification. The socket can still receive, and a
+    /// receive reports a broken connection. No send may be in flight.
     pub(crate) fn end_output(&mut self, id: SocketId) {
         let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return };
         socket.close_transport();
