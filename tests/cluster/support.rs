@@ -93,6 +93,11 @@ impl Cluster {
             for (n, id) in cluster.ids.iter().enumerate() {
                 let role = if n < primaries { "master -" } else { &cluster.ids[n % primaries] };
                 wait_until("a node knows the role of another", || line_of(node, id).contains(role));
+                // A node can know another from gossip alone, and does not hand over to it then.
+                wait_until("a node has had a pong from another", || {
+                    let line = line_of(node, id);
+                    line.contains("myself") || line.contains(" connected") && line.split(' ').nth(5) != Some("0")
+                });
             }
         }
         cluster
