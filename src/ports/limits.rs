@@ -48,10 +48,7 @@ pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 /// How long relays to a removed member stay open. It may have just handed over, and closes them when it stops forwarding.
 pub const REMOVAL_GRACE: Duration = Duration::from_millis(FORWARDING_MS + 2 * FORWARDING_GRACE_MS);
-/// How long a client may take to read the last bytes after the primary has closed its side.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long input is discarded after the last byte is sent. Closing with unread input would reset the connection, and
-/// could destroy the last reply.
+/// The interval of the checks whether a client has received its last byte. Its input is discarded until then.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 /// The least time between two warnings that the primary refuses this member.
 pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);

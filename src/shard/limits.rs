@@ -417,9 +417,11 @@ pub(crate) const STALE_ADDRESS_MS: u64 = 2000;
 /// The age from which a connection that cannot reach the primary is closed. It limits the rate of reconnections.
 pub const MIN_CONNECTION_MS: u64 = 1000;
 
-/// How long a group's former primary keeps a closed client's socket open, so that the last replies arrive.
-pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A socket whose last reply left longer ago than this does not linger.
+/// How long a group's former primary waits for a closed client that receives none of its last replies.
+pub const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a closed client may take to receive all its last replies, also through a relay.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A socket does not linger if its last reply has arrived, and left longer ago than this.
 pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;
 /// The longest interval between two checks of lingering sockets. The interval starts at 1 ms and doubles.
 pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);

@@ -99,6 +99,8 @@ pub(crate) struct Clients {
     count: AtomicUsize,
     /// The connections beyond `maxclients` that are on their way to the first shard.
     pub(super) entering_reserve: AtomicUsize,
+    /// Cloned for each closed client that has not received its last replies.
+    pub(super) undelivered: Arc<()>,
     pub next_id: AtomicU64,
     pub(super) transit: MoveExclusion,
     /// The memory of all shards' clients.
@@ -264,6 +266,7 @@ impl Shared {
             clients: Clients {
                 count: AtomicUsize::new(0),
                 entering_reserve: AtomicUsize::new(0),
+                undelivered: Arc::default(),
                 next_id: AtomicU64::new(1),
                 transit: MoveExclusion::default(),
                 totals: ClientTotals::default(),
@@ -344,6 +347,11 @@ impl Shared {
 
     pub(crate) fn client_count(&self) -> usize {
         self.clients.count.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of clients that an exit would cut off, including closed ones.
+    pub(crate) fn unfinished_client_count(&self) -> usize {
+        self.client_count() + Arc::strong_count(&self.clients.undelivered) - 1
     }
 
     pub(crate) fn add_client(&self, shard: usize) {

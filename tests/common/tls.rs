@@ -5,6 +5,12 @@ use std::ops::{Deref, DerefMut};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
 use super::Conn;
 use super::server::TempDir;
@@ -106,4 +112,23 @@ impl Drop for Client {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// A client whose records a test can change, and whose key need not be that of its certificate.
+pub(crate) fn raw_client(
+    pki: &Pki,
+    cert: &str,
+    key: &str,
+    version: &'static SupportedProtocolVersion,
+) -> ClientConnection {
+    let certificate = |name| CertificateDer::from_pem_file(pki.path(&format!("{name}.crt"))).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate("ca")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(pki.path(&format!("{key}.key"))).unwrap();
+    let key = CertifiedKey::new(vec![certificate(cert)], rustls::crypto::ring::sign::any_supported_type(&key).unwrap());
+    #[allow(deprecated, reason = "ring is the only provider that is built")]
+    let config = ClientConfig::builder_with_protocol_versions(&[version])
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap()
 }

@@ -580,6 +580,15 @@ fn groups() -> Table {
             "They are sent to the successor, unless their client has left.",
         )
         .row(
+            "time for a client's last replies after a change of role: without progress; in all; before an exit",
+            format!(
+                "{} s; {} s; until about a second after forwarding ends",
+                shard::LINGER_TIMEOUT.as_secs(),
+                shard::DRAIN_TIMEOUT.as_secs()
+            ),
+            "The client is closed without the rest. Its unanswered commands may have run.",
+        )
+        .row(
             "time that a stopping member stays for the clients that it relays",
             format!("{} s, with `group-client-notices yes`", shard::EXIT_FORWARDING_MS / 1000),
             "They are closed after their outstanding replies.",

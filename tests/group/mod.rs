@@ -2,6 +2,7 @@
 
 mod cluster;
 mod faults;
+mod last_replies;
 mod monitoring;
 mod notices;
 pub(crate) mod operation;

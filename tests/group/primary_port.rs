@@ -1,7 +1,7 @@
 //! `group-primary-port`: any member leads any client to the primary.
 
 use crate::common::conn::encode;
-use crate::common::tls::{ALICE, Client, Pki};
+use crate::common::tls::{ALICE, Client, Pki, raw_client};
 use crate::common::{Conn, Launch, Reply, Rng, info_field, line_field, ok, pong, wait_until};
 use crate::group::operation::make_primary;
 use crate::group::support::Group;
@@ -9,7 +9,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-fn port_of(group: &Group, member: usize) -> u16 {
+pub(super) fn port_of(group: &Group, member: usize) -> u16 {
     group[member].spare_port + 1
 }
 
@@ -531,4 +531,12 @@ fn closed_and_refused_tls_clients_get_a_close_notification() {
     let mut refused = pki.connect(port, ALICE);
     assert_error(refused.read().unwrap(), "NOQUORUM");
     assert!(is_notified(refused));
+
+    // An invalid record after the notification ends only its connection.
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    raw_client(&pki, "alice", "alice", &rustls::version::TLS13).complete_io(&mut stream).unwrap();
+    let mut raw = Conn::over(stream).unwrap();
+    raw.read_to_end().unwrap();
+    wait_until("the node has closed it", || raw.send(&["PING"]).is_err());
+    assert_error(pki.connect(port, ALICE).read().unwrap(), "NOQUORUM");
 }

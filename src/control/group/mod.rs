@@ -385,7 +385,7 @@ impl ControlExecutor {
         }
         if self.shutdown.is_pending()
             && machine.may_exit()
-            && !(group.clients.is_forwarding() && self.shutdown.lingers_for(self.env.shared.client_count()))
+            && !(group.clients.is_forwarding() && self.shutdown.lingers_for(self.env.shared.unfinished_client_count()))
             && !(group.clients.awaits_relayed_clients(&self.env) && self.shutdown.may_linger())
             && self.group_cluster.as_mut().is_none_or(|cluster| cluster.may_exit(now_ms))
             && self.shutdown.end_hand_over()

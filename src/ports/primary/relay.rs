@@ -14,11 +14,11 @@ use slab::Slab;
 
 use crate::base::shrinking::{Map, Shrink};
 use crate::net::tls;
-use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
+use crate::ports::limits::{FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
 use crate::runtime::{Event, SocketId, unsent_bytes};
-use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
+use crate::shard::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT_MS};
 
 /// One of a relay's connections.
 struct Side {
@@ -42,9 +42,14 @@ impl Side {
         if !self.unsent.is_empty() {
             io.send(self.socket, Out::from(std::mem::take(&mut self.unsent)));
         } else if are_last {
-            io.end_output(self.socket);
-            self.is_shut = true;
+            self.is_shut = io.end_output(self.socket);
         }
+    }
+
+    /// Whether the peer has received the last byte. Before that, a close lets its next command reset the connection, and
+    /// the kernel would discard the rest.
+    fn has_received_all(&self, io: &mut PortIo) -> bool {
+        self.is_shut && io.fd(self.socket).map_or(0, unsent_bytes) == 0
     }
 
     /// Receives or pauses, depending on the bytes that are queued for the other side.
@@ -66,6 +71,8 @@ struct Relay {
     /// Whether the client's further input is discarded. A deadline or the exit then closes the relay.
     is_ending: bool,
     deadline: Option<Instant>,
+    /// When to check whether the client has received all, and to close it if so.
+    lingers_until: Option<Instant>,
 }
 
 impl Relay {
@@ -79,7 +86,7 @@ impl Relay {
         }
         self.client.regulate(io, self.primary.as_ref().map_or(0, |primary| primary.unsent.len()));
         if self.client.is_shut && !was_shut && !self.is_ending {
-            self.end_within(env, LINGER);
+            self.lingers_until = Some(env.wake_after(LINGER));
         }
         !(self.client.is_shut && self.client.has_input_ended)
     }
@@ -90,6 +97,18 @@ impl Relay {
         if let Some(primary) = &mut self.primary {
             primary.flush(io, true);
         }
+    }
+
+    /// Returns whether the relay's time is over. Otherwise asks for the next sweep that it needs.
+    fn has_expired(&mut self, io: &mut PortIo, env: &mut Env) -> bool {
+        if self.lingers_until.is_some_and(|until| env.now >= until) && !self.client.has_received_all(io) {
+            self.lingers_until = Some(env.now + LINGER);
+        }
+        let Some(next) = self.deadline.into_iter().chain(self.lingers_until).min() else { return false };
+        if env.now < next {
+            env.wake_at(next);
+        }
+        env.now >= next
     }
 
     fn end_within(&mut self, env: &mut Env, delay: Duration) {
@@ -120,6 +139,7 @@ impl Relays {
             member: env.status.primary.clone(),
             is_ending: false,
             deadline: None,
+            lingers_until: None,
         });
         self.keys.extend(sockets.map(|socket| (socket, key)));
         self.relays[key].advance(io, env);
@@ -134,6 +154,7 @@ impl Relays {
             member: None,
             is_ending: false,
             deadline: None,
+            lingers_until: None,
         };
         let socket = relay.client.socket;
         relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
@@ -203,21 +224,14 @@ impl Relays {
         self.relays.iter_mut().for_each(|(_, relay)| relay.begin_end(io));
     }
 
-    /// Whether every client has received its last byte. After an exit, its next command would reset the connection, and
-    /// the kernel would discard the rest.
     pub(super) fn have_ended(&self, io: &mut PortIo) -> bool {
-        let mut clients = self.relays.iter().map(|(_, relay)| &relay.client);
-        clients.all(|client| client.is_shut && io.fd(client.socket).map_or(0, unsent_bytes) == 0)
+        self.relays.iter().all(|(_, relay)| relay.client.has_received_all(io))
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
-        let deadlines = self.relays.iter().filter_map(|(key, relay)| Some((key, relay.deadline?)));
-        for (key, deadline) in deadlines.collect::<Vec<_>>() {
-            if env.now >= deadline {
-                self.close(io, key);
-            } else {
-                env.wake_at(deadline);
-            }
+        let expired = self.relays.iter_mut().filter_map(|(key, relay)| relay.has_expired(io, env).then_some(key));
+        for key in expired.collect::<Vec<_>>() {
+            self.close(io, key);
         }
     }
 }

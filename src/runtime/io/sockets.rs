@@ -225,10 +225,16 @@ impl<M> Io<M> {
 
     /// Sends the end of the stream, after the transport's close notification. The socket can still receive, and a
     /// receive reports a broken connection. No send may be in flight.
-    pub(crate) fn end_output(&mut self, id: SocketId) {
-        let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return };
+    ///
+    /// Returns false if the kernel has no room for the notification. The call must then be repeated.
+    pub(crate) fn end_output(&mut self, id: SocketId) -> bool {
+        let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return true };
         socket.close_transport();
-        shutdown_write(socket.fd);
+        let has_notified = !socket.layer.as_ref().is_some_and(|layer| layer.has_control_output());
+        if has_notified {
+            shutdown_write(socket.fd);
+        }
+        has_notified
     }
 
     /// Closes the connection. No further event refers to this socket. The descriptor is closed once the kernel has

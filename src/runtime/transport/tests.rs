@@ -11,6 +11,7 @@ use bytes::Bytes;
 use socket2::{Domain, Socket, Type};
 
 use crate::resp::Out;
+use crate::runtime::descriptor::send_now;
 use crate::runtime::limits::SEALED_BYTES;
 use crate::runtime::testing::{TestExecutor, drivers, generated_attachment};
 use crate::runtime::{Event, Progress, SocketId, Transport};
@@ -389,6 +390,29 @@ fn the_end_is_reported_after_buffered_plaintext() {
             });
         }
         assert_eq!(heard, b"first");
+    }
+}
+
+#[test]
+fn the_output_ends_only_after_its_close_notification() {
+    for mut lone in TestExecutor::with_each_driver() {
+        let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
+        let mut wire = peer.greeting();
+        peer.transport.record(DATA, b"open", &mut wire);
+        peer.stream.write_all(&wire).expect("room");
+        let mut heard = Vec::new();
+        while heard.is_empty() {
+            lone.tick(|_, event| assert!(!take(event, &mut heard)));
+        }
+        assert!(peer.receive().expect("the greeting"));
+
+        let fd = lone.io.fd(socket).expect("a descriptor");
+        let filling = std::iter::repeat_with(|| send_now(fd, &[0; 1000])).take_while(|sent| *sent > 0).sum();
+        assert!(!lone.io.end_output(socket));
+        peer.stream.read_exact(&mut vec![0; filling]).expect("the filling");
+        assert!(lone.io.end_output(socket));
+        while peer.receive().expect("valid records") {}
+        assert!(peer.transport.has_ended);
     }
 }
 

@@ -2,18 +2,20 @@
 //!
 //! A client is removed at once, so nothing is added to its output. Its socket lingers if replies may still be on their
 //! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends
-//! its last output, then the end of the stream, and discards input until the peer closes or [`LINGER_TIMEOUT`] passes.
+//! its last output, then the end of the stream, and discards input until the peer closes. It gives up when the peer
+//! receives nothing for [`LINGER_TIMEOUT`], and at the latest after [`DRAIN_TIMEOUT`].
 
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::resp::{ColdOutput, Out};
-use crate::runtime::{Core, SocketId, detect_hang_ups};
+use crate::runtime::{Core, SocketId, detect_hang_ups, unsent_bytes};
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
 use crate::shard::data::tier::{FetchCredit, TIER_POLL, fetch};
-use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
+use crate::shard::limits::{DRAIN_TIMEOUT, LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
 use crate::shard::push::tracking::write_last_invalidation;
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -23,6 +25,11 @@ struct Lingering {
     unsent: Option<Out>,
     /// Alive while [`send_cold_output`] runs for this socket.
     cold_sender: Weak<()>,
+    /// Delays an exit until the peer has received all.
+    undelivered: Option<Arc<()>>,
+    /// The length of the kernel's send queue, and when it last changed.
+    kernel_bytes: usize,
+    progressed: Instant,
 }
 
 /// A client's last output, in the order of its fields.
@@ -37,11 +44,18 @@ impl Shard {
         self.close_log(io);
         let mut lingering = Vec::new();
         for socket in sockets {
-            match take_output_to_linger_for(&self.env, &mut self.data, &mut self.clients, socket) {
+            match take_output_to_linger_for(&self.env, io, &mut self.data, &mut self.clients, socket) {
                 Some(LastOutput { cold, warm }) => {
-                    self.remove_connection(io, socket);
                     let sender = Rc::new(());
-                    lingering.push(Lingering { socket, unsent: Some(warm), cold_sender: Rc::downgrade(&sender) });
+                    lingering.push(Lingering {
+                        socket,
+                        unsent: Some(warm),
+                        cold_sender: Rc::downgrade(&sender),
+                        undelivered: Some(self.env.shared.clients.undelivered.clone()),
+                        kernel_bytes: 0,
+                        progressed: Instant::now(),
+                    });
+                    self.remove_connection(io, socket);
                     if !cold.is_empty()
                         && let Some((core, tasks)) = self.env.executor()
                     {
@@ -56,7 +70,7 @@ impl Shard {
         }
         advance(io, &mut lingering);
         let Some((core, tasks)) = self.env.executor() else { return };
-        let deadline = Instant::now() + LINGER_TIMEOUT;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut interval = Duration::from_millis(1);
         tasks.spawn(async move {
             while !lingering.is_empty() && Instant::now() < deadline {
@@ -73,6 +87,7 @@ impl Shard {
 /// sent.
 fn take_output_to_linger_for(
     env: &Env,
+    io: &mut ShardIo,
     data: &mut Data,
     clients: &mut ClientTable,
     socket: SocketId,
@@ -90,7 +105,8 @@ fn take_output_to_linger_for(
         let has_just_sent = client.traffic.sent_bytes > 0
             && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
         let has_output = !cold.is_empty() || !warm.is_empty() || client.output.sending_bytes > 0;
-        (has_output || has_just_sent).then_some(LastOutput { cold, warm })
+        let lingers = has_output || has_just_sent || io.fd(socket).map_or(0, unsent_bytes) > 0;
+        lingers.then_some(LastOutput { cold, warm })
     })?
 }
 
@@ -125,27 +141,44 @@ async fn send_cold_output(core: &Core<Shard>, socket: SocketId, outputs: Vec<Col
 fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
     let fds: Vec<RawFd> = lingering.iter().map(|lingering| io.fd(lingering.socket).unwrap_or(-1)).collect();
     let mut hang_ups = detect_hang_ups(&fds).into_iter();
-    lingering.retain_mut(|Lingering { socket, unsent, cold_sender }| {
-        let has_input_ended = hang_ups.next() == Some(true) && io.unread_bytes(*socket) == 0;
+    lingering.retain_mut(|lingering| {
+        let stays = lingering.send(io, hang_ups.next() == Some(true)) && lingering.has_recent_progress(io);
+        if !stays {
+            io.close(lingering.socket);
+        }
+        stays
+    });
+}
+
+impl Lingering {
+    /// Takes the next step towards the end of the stream. Returns false if closing now loses nothing.
+    fn send(&mut self, io: &mut ShardIo, has_hung_up: bool) -> bool {
+        let has_input_ended = has_hung_up && io.unread_bytes(self.socket) == 0;
         if !has_input_ended {
             // The shard ignores input from a socket without a client.
-            io.start_receiving(*socket);
+            io.start_receiving(self.socket);
         }
-        if io.is_sending(*socket) || cold_sender.strong_count() > 0 {
+        if io.is_sending(self.socket) || self.cold_sender.strong_count() > 0 {
             return true;
         }
-        match unsent.take() {
-            Some(out) if !out.is_empty() => {
-                io.send(*socket, out);
-                *unsent = Some(Out::default());
-            }
-            _ if has_input_ended => {
-                io.close(*socket);
-                return false;
-            }
-            Some(_) => io.end_output(*socket),
-            None => {}
+        match &mut self.unsent {
+            Some(out) if !out.is_empty() => io.send(self.socket, std::mem::take(out)),
+            _ if has_input_ended => return false,
+            Some(_) if io.end_output(self.socket) => self.unsent = None,
+            Some(_) | None => {}
         }
         true
-    });
+    }
+
+    /// Notes what the peer has received. A send reports that only when a third of the kernel's buffer is free.
+    fn has_recent_progress(&mut self, io: &mut ShardIo) -> bool {
+        let kernel_bytes = io.fd(self.socket).map_or(0, unsent_bytes);
+        if std::mem::replace(&mut self.kernel_bytes, kernel_bytes) != kernel_bytes {
+            self.progressed = Instant::now();
+        }
+        if self.unsent.is_none() && kernel_bytes == 0 {
+            self.undelivered = None;
+        }
+        self.progressed.elapsed() < LINGER_TIMEOUT
+    }
 }
