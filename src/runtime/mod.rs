@@ -17,6 +17,7 @@
 //! output arrives as [`crate::resp::Out`].
 
 mod activity;
+mod delivery;
 #[expect(unsafe_code)]
 mod descriptor;
 #[expect(unsafe_code)]
@@ -49,6 +50,7 @@ mod tokens;
 mod transport;
 mod worker;
 
+pub(crate) use delivery::{DeliveryProgress, is_delivered};
 pub use descriptor::unread_bytes;
 pub(crate) use descriptor::{detect_hang_ups, unsent_bytes};
 pub(crate) use io::SharedListeners;

@@ -417,9 +417,9 @@ pub(crate) const STALE_ADDRESS_MS: u64 = 2000;
 /// The age from which a connection that cannot reach the primary is closed. It limits the rate of reconnections.
 pub const MIN_CONNECTION_MS: u64 = 1000;
 
-/// How long a group's former primary waits for a closed client that receives none of its last replies.
+/// How long a group's member waits for a closed client that receives none of its last replies.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a closed client may take to receive all its last replies, also through a relay.
+/// How long a closed client may take to receive its last replies. Forwarding and a relay each allow as long again.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A socket does not linger if its last reply has arrived, and left longer ago than this.
 pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;

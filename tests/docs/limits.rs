@@ -580,13 +580,14 @@ fn groups() -> Table {
             "They are sent to the successor, unless their client has left.",
         )
         .row(
-            "time for a client's last replies after a change of role: without progress; in all; before an exit",
+            "time for a client's last replies after a change of role: without progress; with progress; before an exit",
             format!(
-                "{} s; {} s; until about a second after forwarding ends",
+                "{} s; {} s, and as long again if they are forwarded or relayed; until about a second after forwarding ends",
                 shard::LINGER_TIMEOUT.as_secs(),
                 shard::DRAIN_TIMEOUT.as_secs()
             ),
-            "The client is closed without the rest. Its unanswered commands may have run.",
+            "The client is closed without the rest. Its unanswered commands may have run. A primary cannot see a relayed \
+             client's progress, and always allows it the longer time.",
         )
         .row(
             "time that a stopping member stays for the clients that it relays",

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use basalt::shard::limits::LINGER_TIMEOUT;
+use basalt::shard::limits::{LINGER_TIMEOUT, OUTPUT_PAUSE_BYTES};
 use socket2::SockRef;
 
 use crate::common::{WAIT_TIMEOUT, wait_until};
@@ -73,12 +73,12 @@ fn a_hand_over_waits_for_slow_readers_only() {
         ("direct, small", ask(direct, SMALL_BYTES), SMALL_BYTES),
         ("relayed, small", ask(relayed, SMALL_BYTES), SMALL_BYTES),
         ("direct, large", ask(direct, LARGE_BYTES), LARGE_BYTES / 3),
-        ("relayed, large", ask(relayed, LARGE_BYTES), LARGE_BYTES / 3),
+        ("relayed, large", ask(relayed, LARGE_BYTES), SMALL_BYTES / 2),
     ];
-    let mut stalled = ask(direct, LARGE_BYTES);
+    let stalled = [ask(direct, LARGE_BYTES), ask(relayed, SMALL_BYTES)];
     let forwarded = Reader::connect(&group, direct, SMALL_BYTES);
     make_primary(&group, (old + 1) % 3);
-    readers.push(("forwarded", forwarded.request(LARGE_BYTES / SMALL_BYTES), LARGE_BYTES / 3));
+    readers.push(("forwarded", forwarded.request(2 * OUTPUT_PAUSE_BYTES / SMALL_BYTES), LARGE_BYTES / 3));
 
     assert!(STEP * STEPS as u32 > LINGER_TIMEOUT + Duration::from_secs(3));
     for _ in 0..STEPS {
@@ -87,8 +87,10 @@ fn a_hand_over_waits_for_slow_readers_only() {
     }
     let cut = readers.into_iter().filter_map(|(name, reader, _)| (!reader.gets_all_replies(&group)).then_some(name));
     assert_eq!(cut.collect::<Vec<_>>(), [""; 0]);
-    wait_until("the stalled client is closed", || stalled.stream.write_all(b"\r\n").is_err());
-    assert!(!stalled.gets_all_replies(&group));
+    for mut reader in stalled {
+        wait_until("a stalled client is closed", || reader.stream.write_all(b"\r\n").is_err());
+        assert!(!reader.gets_all_replies(&group));
+    }
 }
 
 #[test]

@@ -17,8 +17,8 @@ use crate::net::tls;
 use crate::ports::limits::{FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
-use crate::runtime::{Event, SocketId, unsent_bytes};
-use crate::shard::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT_MS};
+use crate::runtime::{DeliveryProgress, Event, SocketId, is_delivered};
+use crate::shard::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT_MS, LINGER_TIMEOUT};
 
 /// One of a relay's connections.
 struct Side {
@@ -46,10 +46,8 @@ impl Side {
         }
     }
 
-    /// Whether the peer has received the last byte. Before that, a close lets its next command reset the connection, and
-    /// the kernel would discard the rest.
     fn has_received_all(&self, io: &mut PortIo) -> bool {
-        self.is_shut && io.fd(self.socket).map_or(0, unsent_bytes) == 0
+        self.is_shut && is_delivered(io.fd(self.socket))
     }
 
     /// Receives or pauses, depending on the bytes that are queued for the other side.
@@ -71,8 +69,9 @@ struct Relay {
     /// Whether the client's further input is discarded. A deadline or the exit then closes the relay.
     is_ending: bool,
     deadline: Option<Instant>,
-    /// When to check whether the client has received all, and to close it if so.
+    /// When to close the client, unless it is still receiving its last bytes.
     lingers_until: Option<Instant>,
+    progress: DeliveryProgress,
 }
 
 impl Relay {
@@ -101,7 +100,10 @@ impl Relay {
 
     /// Returns whether the relay's time is over. Otherwise asks for the next sweep that it needs.
     fn has_expired(&mut self, io: &mut PortIo, env: &mut Env) -> bool {
-        if self.lingers_until.is_some_and(|until| env.now >= until) && !self.client.has_received_all(io) {
+        if self.lingers_until.is_some_and(|until| env.now >= until)
+            && !self.client.has_received_all(io)
+            && self.progress.stalled_for(io.fd(self.client.socket)) < LINGER_TIMEOUT
+        {
             self.lingers_until = Some(env.now + LINGER);
         }
         let Some(next) = self.deadline.into_iter().chain(self.lingers_until).min() else { return false };
@@ -140,6 +142,7 @@ impl Relays {
             is_ending: false,
             deadline: None,
             lingers_until: None,
+            progress: DeliveryProgress::default(),
         });
         self.keys.extend(sockets.map(|socket| (socket, key)));
         self.relays[key].advance(io, env);
@@ -155,6 +158,7 @@ impl Relays {
             is_ending: false,
             deadline: None,
             lingers_until: None,
+            progress: DeliveryProgress::default(),
         };
         let socket = relay.client.socket;
         relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));

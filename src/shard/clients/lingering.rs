@@ -3,7 +3,7 @@
 //! A client is removed at once, so nothing is added to its output. Its socket lingers if replies may still be on their
 //! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends
 //! its last output, then the end of the stream, and discards input until the peer closes. It gives up when the peer
-//! receives nothing for [`LINGER_TIMEOUT`], and at the latest after [`DRAIN_TIMEOUT`].
+//! receives nothing for too long ([`patience_for`]), and at the latest after [`DRAIN_TIMEOUT`].
 
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::resp::{ColdOutput, Out};
-use crate::runtime::{Core, SocketId, detect_hang_ups, unsent_bytes};
+use crate::runtime::{Core, DeliveryProgress, SocketId, detect_hang_ups, is_delivered, unsent_bytes};
+use crate::session::client::Client;
 use crate::session::table::ClientTable;
+use crate::session::upstream::Path;
 use crate::shard::data::Data;
 use crate::shard::data::tier::{FetchCredit, TIER_POLL, fetch};
 use crate::shard::limits::{DRAIN_TIMEOUT, LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
@@ -27,15 +29,20 @@ struct Lingering {
     cold_sender: Weak<()>,
     /// Delays an exit until the peer has received all.
     undelivered: Option<Arc<()>>,
-    /// The length of the kernel's send queue, and when it last changed.
-    kernel_bytes: usize,
-    progressed: Instant,
+    progress: DeliveryProgress,
+    patience: Duration,
 }
 
-/// A client's last output, in the order of its fields.
+/// A client's last output. The cold part comes first.
 struct LastOutput {
     cold: Vec<ColdOutput>,
     warm: Out,
+    patience: Duration,
+}
+
+/// Returns how long a client may receive none of its last replies. Another member's buffers hide its progress.
+pub(in crate::shard) fn patience_for(client: &Client) -> Duration {
+    if client.identity.path == Path::Direct { LINGER_TIMEOUT } else { DRAIN_TIMEOUT }
 }
 
 impl Shard {
@@ -45,15 +52,15 @@ impl Shard {
         let mut lingering = Vec::new();
         for socket in sockets {
             match take_output_to_linger_for(&self.env, io, &mut self.data, &mut self.clients, socket) {
-                Some(LastOutput { cold, warm }) => {
+                Some(LastOutput { cold, warm, patience }) => {
                     let sender = Rc::new(());
                     lingering.push(Lingering {
                         socket,
                         unsent: Some(warm),
                         cold_sender: Rc::downgrade(&sender),
                         undelivered: Some(self.env.shared.clients.undelivered.clone()),
-                        kernel_bytes: 0,
-                        progressed: Instant::now(),
+                        progress: DeliveryProgress::default(),
+                        patience,
                     });
                     self.remove_connection(io, socket);
                     if !cold.is_empty()
@@ -106,7 +113,7 @@ fn take_output_to_linger_for(
             && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
         let has_output = !cold.is_empty() || !warm.is_empty() || client.output.sending_bytes > 0;
         let lingers = has_output || has_just_sent || io.fd(socket).map_or(0, unsent_bytes) > 0;
-        lingers.then_some(LastOutput { cold, warm })
+        lingers.then_some(LastOutput { cold, warm, patience: patience_for(client) })
     })?
 }
 
@@ -142,7 +149,7 @@ fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
     let fds: Vec<RawFd> = lingering.iter().map(|lingering| io.fd(lingering.socket).unwrap_or(-1)).collect();
     let mut hang_ups = detect_hang_ups(&fds).into_iter();
     lingering.retain_mut(|lingering| {
-        let stays = lingering.send(io, hang_ups.next() == Some(true)) && lingering.has_recent_progress(io);
+        let stays = lingering.send(io, hang_ups.next() == Some(true)) && !lingering.has_stalled(io);
         if !stays {
             io.close(lingering.socket);
         }
@@ -165,20 +172,16 @@ impl Lingering {
             Some(out) if !out.is_empty() => io.send(self.socket, std::mem::take(out)),
             _ if has_input_ended => return false,
             Some(_) if io.end_output(self.socket) => self.unsent = None,
+            None if is_delivered(io.fd(self.socket)) => self.undelivered = None,
             Some(_) | None => {}
         }
         true
     }
 
-    /// Notes what the peer has received. A send reports that only when a third of the kernel's buffer is free.
-    fn has_recent_progress(&mut self, io: &mut ShardIo) -> bool {
-        let kernel_bytes = io.fd(self.socket).map_or(0, unsent_bytes);
-        if std::mem::replace(&mut self.kernel_bytes, kernel_bytes) != kernel_bytes {
-            self.progressed = Instant::now();
-        }
-        if self.unsent.is_none() && kernel_bytes == 0 {
-            self.undelivered = None;
-        }
-        self.progressed.elapsed() < LINGER_TIMEOUT
+    fn has_stalled(&mut self, io: &mut ShardIo) -> bool {
+        let fd = io.fd(self.socket);
+        // With an empty queue, the wait is for the disk or for the peer's close.
+        let patience = if is_delivered(fd) { LINGER_TIMEOUT } else { self.patience };
+        self.progress.stalled_for(fd) >= patience
     }
 }

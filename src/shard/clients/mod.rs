@@ -22,7 +22,7 @@ mod handover;
 pub(super) mod in_process;
 mod input;
 mod intake;
-mod lingering;
+pub(super) mod lingering;
 pub(crate) mod listeners;
 pub(super) mod memory;
 pub(super) mod output;

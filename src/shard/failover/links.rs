@@ -84,6 +84,7 @@ impl ClientLinks {
         let Some(Upstream { stage: Stage::Open(link), unsent, .. }) = client.upstream.as_deref_mut() else { return };
         self.net.send(io, link.socket, &std::mem::take(unsent));
         if is_last && self.net.pending_bytes(link.socket) == 0 {
+            // If this fails, the next check of the client repeats it.
             io.end_output(link.socket);
         }
         if reads { io.start_receiving(link.socket) } else { io.stop_receiving(link.socket) }
