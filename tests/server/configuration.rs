@@ -250,13 +250,15 @@ fn no_client_is_refused_while_an_address_is_added() {
 /// Directives whose purpose is to refuse clients or their writes.
 const KEEPS_OUT: [&str; 5] = ["port", "maxclients", "maxmemory", "min-replicas-to-write", "timeout"];
 
+/// With 1024 shards on a few busy CPUs, a round trip to all of them takes seconds, and a move of slots ten or more.
+const MANY_SHARDS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
+
 /// The node keeps serving with any number that a directive accepts.
 #[test]
 fn no_accepted_number_breaks_the_node() {
     let mut server = Server::basalt(&["--shards", "2"]);
     let mut operator = server.conn();
-    // With 1024 shards on a few busy CPUs, each round trip to all of them takes seconds.
-    operator.set_timeout(std::time::Duration::from_secs(180));
+    operator.set_timeout(MANY_SHARDS_TIMEOUT);
     let numbers = table::all().filter(|directive| directive.has_value() && directive.change == Change::Runtime);
     for directive in numbers {
         let (min, max) = match directive.kind {
@@ -281,6 +283,7 @@ fn no_accepted_number_breaks_the_node() {
 #[track_caller]
 fn serves(server: &Server, when: &str) {
     let mut conn = Conn::try_open(&format!("127.0.0.1:{}", server.port)).unwrap_or_else(|e| panic!("{when}: {e}"));
+    conn.set_timeout(MANY_SHARDS_TIMEOUT);
     let long = "v".repeat(5000);
     for (key, command) in [("a", "APPEND"), ("b", "SET"), ("s", "SADD"), ("l", "RPUSH"), ("p", "PFADD")] {
         assert!(!conn.argv(&[command, key, &long]).is_error(), "{when}: {command}");
