@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use basalt::shard::limits::{LINGER_TIMEOUT, OUTPUT_PAUSE_BYTES};
+use basalt::shard::limits::{LINGER_TIMEOUT, MIN_CONNECTION_MS, OUTPUT_PAUSE_BYTES};
 use socket2::SockRef;
 
 use crate::common::{WAIT_TIMEOUT, wait_until};
@@ -100,6 +100,8 @@ fn an_exit_waits_for_a_client_that_reads_late() {
     wait_until("all replies arrive", || {
         let old = group.settle();
         let mut reader = Reader::connect(&group, group[old].port, SMALL_BYTES).request(1);
+        // A younger connection would not be closed yet.
+        thread::sleep(Duration::from_millis(MIN_CONNECTION_MS));
         group[old].server().signal(libc::SIGTERM);
         group.primary_among(&group.others(old));
         thread::sleep(Duration::from_millis(600));
