@@ -50,7 +50,7 @@ def compile_generator(folder: Path) -> Path:
     if not shutil.which("cc"):
         raise MissingError("cc is not on the path")
     source = Path(__file__).resolve().parents[1] / "replay_load.c"
-    subprocess.run(["cc", "-O2", "-Wall", "-Wextra", "-o", folder / source.stem, source], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-Wall", "-Wextra", "-o", folder / source.stem, source], check=True)
     return folder / source.stem
 
 

@@ -61,11 +61,9 @@ for part; do
     # It depends on redis-rb.
     ruby) need sidekiq ruby-sidekiq ;;
     java)
-        need javac default-jdk-headless
-        need mvn maven
         if_changed pom.xml fetch_jars
         # The two lints that are off concern the libraries' files.
-        if_changed '*.*' javac -J-XX:TieredStopAtLevel=1 -Xlint:all,-classfile,-path -Werror -proc:none \
+        if_changed '*.*' javac --release 25 -J-XX:TieredStopAtLevel=1 -Xlint:all,-classfile,-path -Werror -proc:none \
             -cp 'lib/*' -d classes "$sources"/java/*.java
         ;;
     go) if_changed '*.*' go build -C "$sources/go" -buildvcs=false -o "$PWD/load" ;;

@@ -13,6 +13,20 @@ inputs:
 runs:
   using: composite
   steps:
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.15"
+    - uses: actions/setup-go@v6
+      with:
+        go-version-file: tests/clients/go/go.mod
+        cache: false
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: 25
     - shell: bash
       env:
         PACKAGES: redis-server redis-sentinel libfaketime ${{ inputs.packages }}

@@ -10,6 +10,7 @@
   <artifactId>load</artifactId>
   <version>0</version>
   <properties>
+    <java.version>25</java.version>
     <lettuce.version>7.9.0.RELEASE</lettuce.version>
   </properties>
   <dependencies>
