@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs the differential tests against the release build, because a compiler fault can show only at opt-level 3 (rustc
-# 1.95 has a known one). Extra options go to `cargo test`.
+# Runs the differential tests against the release build, because a compiler fault can show only at opt-level 3.
+# Extra options go to `cargo test`.
 #
 # tests/deep.sh calls this when a release build exists. It does not make one.
 set -eu

@@ -2,7 +2,7 @@
 #   docker build -f deploy/container/Dockerfile -t basalt:0.6.0 .
 #   docker build -f deploy/container/Dockerfile -t basalt:0.6.0-redis --target redis-compatible .
 # Both base images must be Debian or derived from it, and the second must not have an older glibc than the first.
-ARG RUST_IMAGE=rust:1.95.0-bookworm
+ARG RUST_IMAGE=rust:1.100.1-bookworm
 ARG DEBIAN_IMAGE=debian:bookworm-slim
 
 FROM ${RUST_IMAGE} AS build

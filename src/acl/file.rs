@@ -109,7 +109,7 @@ fn compile(lines: &[UserLine], compiler: Compiler<'_>, errors: &mut Vec<String>)
 
 /// Replaces the ACL file with the given users.
 pub(crate) fn save(users: &Users, path: &Path) -> io::Result<()> {
-    let text: Vec<u8> = users.iter().flat_map(|user| user.describe().into_iter().chain([b'\n'])).collect();
+    let text: Vec<u8> = users.iter().flat_map(|user| user.describe().into_iter().chain(*b"\n")).collect();
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
     }

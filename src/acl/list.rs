@@ -11,7 +11,7 @@ use super::{Change, Compiler, DEFAULT_USER, User, Users};
 
 /// Omits the rules for commands that Basalt lacks, because a member of an earlier release would disable their users.
 pub(crate) fn describe<'a>(users: impl IntoIterator<Item = &'a User>) -> Vec<u8> {
-    users.into_iter().flat_map(|user| user.without_absent_rules().describe().into_iter().chain([b'\n'])).collect()
+    users.into_iter().flat_map(|user| user.without_absent_rules().describe().into_iter().chain(*b"\n")).collect()
 }
 
 /// Returns the name of the user that `line` is about, and the line itself unless it is a deletion.

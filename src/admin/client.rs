@@ -216,7 +216,7 @@ pub(crate) fn items(reply: &Reply) -> &[Reply] {
 }
 
 pub(crate) fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
-    items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
+    items(map).as_chunks::<2>().0.iter().map(|[name, value]| (name, value))
 }
 
 /// The `name:value` lines of INFO or CLUSTER INFO.

@@ -250,7 +250,7 @@ impl Headroom {
 
     pub(crate) fn reserve(self, bytes: usize) -> Option<Reservation> {
         let add = |reserved| (bytes <= self.max_credit(reserved)).then(|| reserved + bytes);
-        RESERVED_BYTES.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Reservation(bytes))
+        RESERVED_BYTES.try_update(Relaxed, Relaxed, add).ok().map(|_| Reservation(bytes))
     }
 
     /// Reserves as much of `bytes` as is granted.

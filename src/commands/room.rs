@@ -32,7 +32,7 @@ pub(crate) fn recent_growth_bytes() -> usize {
 
 /// Halves [`recent_growth_bytes`]. One shard calls it ten times per second.
 pub(crate) fn forget_growth() {
-    _ = RECENT_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > 0).then_some(bytes / 2));
+    _ = RECENT_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > 0).then_some(bytes / 2));
 }
 
 thread_local! {
@@ -129,7 +129,7 @@ impl Room {
     fn promise(&self, bytes: usize, max_bytes: usize) -> bool {
         self.release();
         let add = |promised: usize| (data_bytes() + promised + bytes <= max_bytes).then_some(promised + bytes);
-        let fits = PROMISED_BYTES.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok();
+        let fits = PROMISED_BYTES.try_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok();
         self.promised_bytes.set(if fits { bytes } else { 0 });
         fits
     }

@@ -181,8 +181,8 @@ impl Field for SavePoints {
     fn load(&mut self, setting: &Setting) {
         let Setting::Words(words) = setting else { kind_mismatch(setting) };
         let number = |word: &String| word.parse().unwrap_or_else(|_| kind_mismatch(setting));
-        let point = |pair: &[String]| SavePoint { seconds: number(&pair[0]), changes: number(&pair[1]) };
-        self.0 = words.chunks_exact(2).map(point).collect();
+        let point = |[seconds, changes]: &[String; 2]| SavePoint { seconds: number(seconds), changes: number(changes) };
+        self.0 = words.as_chunks::<2>().0.iter().map(point).collect();
     }
 
     fn store(&self) -> Setting {

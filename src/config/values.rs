@@ -458,7 +458,7 @@ fn read_output_limits(words: &[String], current: Option<&Setting>) -> Result<Set
     if !words.len().is_multiple_of(4) {
         return Err("Wrong number of arguments in buffer limit configuration.".into());
     }
-    for group in words.chunks_exact(4) {
+    for group in words.as_chunks::<4>().0 {
         let class =
             limits.class_mut(&group[0]).ok_or("Invalid client class specified in buffer limit configuration.")?;
         let read = (parse_memory(group[1].as_bytes()), parse_memory(group[2].as_bytes()), group[3].parse::<i32>().ok());

@@ -206,7 +206,7 @@ fn hyperloglogs() -> Seeds {
 
 fn run_bloom_chunks(input: &[u8]) -> Option<()> {
     let mut store = Store::new(0);
-    for pair in parts(input).collect::<Vec<_>>().chunks_exact(2) {
+    for pair in parts(input).collect::<Vec<_>>().as_chunks::<2>().0 {
         store.run(&OwnedArgs::from_iter([b"bf.loadchunk", &b"k"[..], pair[0], pair[1]]).args())?;
     }
     super::values::exercise(store.get(b"k")?, 0);

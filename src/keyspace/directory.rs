@@ -92,7 +92,7 @@ impl Level {
     }
 
     fn recount_deepest_children(&mut self) {
-        let pairs = self.children.get(self.start % 2..).unwrap_or_default().chunks_exact(2);
+        let pairs = self.children.get(self.start % 2..).unwrap_or_default().as_chunks::<2>().0.iter();
         self.deepest = 2 * pairs.filter(|pair| pair[0] != pair[1]).count() as u32;
     }
 

@@ -205,7 +205,7 @@ impl Segment {
             return;
         }
         self.iter().for_each(Entry::prefetch);
-        let mut order: SmallVec<[(u64, usize); MAX_SEGMENT_LEN.next_power_of_two()]> =
+        let mut order: SmallVec<(u64, usize), { MAX_SEGMENT_LEN.next_power_of_two() }> =
             self.iter().map(|entry| hasher.position(entry.key())).zip(0..).collect();
         order.sort_unstable_by_key(|(position, _)| *position);
         for to in 0..order.len() {

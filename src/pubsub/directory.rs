@@ -33,7 +33,7 @@ pub(super) struct Announcement<'a> {
 
 /// The shards that have subscribers of a name, each with their number.
 #[derive(Clone, Default)]
-pub(crate) struct Reach(SmallVec<[(u32, u32); 2]>);
+pub(crate) struct Reach(SmallVec<(u32, u32), 2>);
 
 impl Reach {
     pub(crate) fn by_shard(&self) -> impl Iterator<Item = (ExecutorId, u32)> {

@@ -68,7 +68,7 @@ struct Subscriber {
 }
 
 /// The local subscribers of a name, in ascending order of their numbers.
-type Subscribers = SmallVec<[Subscriber; 1]>;
+type Subscribers = SmallVec<Subscriber, 1>;
 
 /// A channel or pattern with at least one subscriber.
 pub(crate) struct Topic<'a> {

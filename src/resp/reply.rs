@@ -32,7 +32,7 @@ impl Reply {
 /// Returns the value of `name` in a map reply, or null if it is missing.
 pub(crate) fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
     let Reply::Array(items) = map else { return &Reply::Null };
-    items.chunks_exact(2).find(|pair| pair[0].text() == Some(name)).map_or(&Reply::Null, |pair| &pair[1])
+    items.as_chunks::<2>().0.iter().find(|pair| pair[0].text() == Some(name)).map_or(&Reply::Null, |pair| &pair[1])
 }
 
 /// The input is not a valid reply, or exceeds a limit.

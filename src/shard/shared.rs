@@ -363,7 +363,7 @@ impl Shared {
     pub(crate) fn try_add_client(&self, shard: usize, maxclients: usize) -> bool {
         let replicas = self.replication.replicas.load(Ordering::Relaxed);
         let add = |count| (count + replicas < maxclients).then_some(count + 1);
-        let is_added = self.clients.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let is_added = self.clients.count.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if is_added {
             self.of(shard).clients.fetch_add(1, Ordering::Relaxed);
         }

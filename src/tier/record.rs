@@ -106,7 +106,7 @@ pub(crate) struct Packer {
 impl Packer {
     /// Adds a value of 1 to [`MAX_VALUE_BYTES`] bytes. Returns `None` if too few extents are free.
     pub(crate) fn pack(&mut self, mut value: &[u8], label: u8) -> Option<Stub> {
-        let mut parts = SmallVec::<[Stub; 1]>::new();
+        let mut parts = SmallVec::<Stub, 1>::new();
         while !value.is_empty() {
             let record = self.append(value)?;
             parts.push(Stub::of_record(record, label));

@@ -35,7 +35,7 @@ impl Stub {
     }
 
     /// Returns the stub of a value with these parts, of which there is at least one.
-    pub(super) fn join(mut parts: SmallVec<[Stub; 1]>) -> Stub {
+    pub(super) fn join(mut parts: SmallVec<Stub, 1>) -> Stub {
         if parts.len() == 1 {
             return parts.remove(0);
         }

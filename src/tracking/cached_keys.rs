@@ -84,7 +84,7 @@ impl CachedKeys {
 
     fn update_words(&self, update: impl Fn(u64) -> u64) {
         for word in self.words() {
-            _ = word.fetch_update(SeqCst, SeqCst, |old| Some(update(old)).filter(|new| *new != old));
+            _ = word.try_update(SeqCst, SeqCst, |old| Some(update(old)).filter(|new| *new != old));
         }
     }
 

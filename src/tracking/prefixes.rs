@@ -129,7 +129,11 @@ mod tests {
             let words: Vec<&[u8]> = text.bytes().split(|byte| *byte == b'\n').collect();
             // In the encoded array, a length line and a key line alternate after the count. Each item still ends with
             // part of its line terminator.
-            let keys = words[1..].chunks_exact(2).map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
+            let keys = words[1..]
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
             notified.push((tracker.socket.index, keys.collect()));
         });
         assert!(prefixes.has_no_changes());

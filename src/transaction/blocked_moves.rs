@@ -67,7 +67,7 @@ impl BlockedMoves {
     pub(crate) fn release(&self, holds: u32) -> bool {
         let are_last = |state: u64| state as u32 == holds;
         let next = |state: u64| Some((state - u64::from(holds)).wrapping_add(if are_last(state) { HIGH } else { 0 }));
-        self.state.fetch_update(SeqCst, SeqCst, next).is_ok_and(are_last)
+        self.state.try_update(SeqCst, SeqCst, next).is_ok_and(are_last)
     }
 
     #[inline]

@@ -33,7 +33,7 @@ fn read_in_bursts(shards: usize, own_bytes: usize, pause: Duration) {
     (0..WARM_KEYS).for_each(|key| set(&mut conn, key));
     conn.ok("DEBUG TIER-FAULTS 10000 0 0");
 
-    let own = |number: usize| Some(WARM_KEYS + number).filter(|_| own_bytes > 0).into_iter();
+    let own = |number: usize| (own_bytes > 0).then_some(WARM_KEYS + number).into_iter();
     let keys = |client: usize| own(client).chain(0..WARM_KEYS).chain(own(CLIENTS + client));
     for _ in 0..BURSTS {
         // A Unix socket has a small buffer, so the replies wait in the node.

@@ -86,7 +86,12 @@ impl Reply {
     /// The value of a key in a map, or in a flat array of pairs.
     pub(crate) fn get(&self, key: &str) -> Option<Reply> {
         let items = self.items();
-        items.chunks_exact(2).find(|pair| !pair[0].is_nil() && pair[0].text() == key).map(|pair| pair[1].clone())
+        items
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .find(|pair| !pair[0].is_nil() && pair[0].text() == key)
+            .map(|pair| pair[1].clone())
     }
 }
 

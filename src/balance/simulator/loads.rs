@@ -255,7 +255,7 @@ fn nonsensical_metrics_lead_to_valid_decisions() {
             node.now_ms += ROUND_MS;
             let heat = (0..rng.below(200)).map(|_| ([0, 1, SLOTS - 1][rng.below(3)], 40 << rng.below(15))).collect();
             let Node { now_ms, active, .. } = node;
-            let processors = Some(processors).filter(|_| seed % 5 > 0);
+            let processors = (seed % 5 > 0).then_some(processors);
             let sample = Sample { now_ms, elapsed_ms: ROUND_MS, active, total, processors, heat, ..Sample::default() };
             if let Some(decision) = node.balancer.decide(&sample, &node.map, node.allowed.clone()) {
                 node.carry_out(decision);

@@ -39,7 +39,7 @@ impl RemoteFrees {
             set_link(list.first);
             Some(BlockList { first, last: if list.len == 0 { first } else { list.last }, len: list.len + 1 }.pack())
         };
-        self.0.fetch_update(Ordering::Release, Ordering::Relaxed, prepend) == Ok(0)
+        self.0.try_update(Ordering::Release, Ordering::Relaxed, prepend) == Ok(0)
     }
 
     /// Empties the list, and makes its blocks the caller's.

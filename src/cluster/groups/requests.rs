@@ -187,7 +187,7 @@ impl GroupCluster {
     }
 
     pub(super) fn on_hand_over_request(&mut self, from: String, epoch: u64) {
-        self.requests.heir = Some(from).filter(|_| epoch == self.epoch());
+        self.requests.heir = (epoch == self.epoch()).then_some(from);
     }
 
     /// Passes a replica's request on to the group. Returns whether there was one.

@@ -172,7 +172,7 @@ fn find_in_string(value: StrRef<'_>, wanted: bits::Bit, start: i64, end: Option<
     let mut digits = itoa::Buffer::new();
     let bytes = bytes_of(value, &mut digits);
     let range = unit.bits(clamp_range(start, end.unwrap_or(-1), unit.count(bytes.len()))?);
-    let past_end = Some(range.end).filter(|_| end.is_none() && wanted == bits::Bit::Zero);
+    let past_end = (end.is_none() && wanted == bits::Bit::Zero).then_some(range.end);
     bits::find(bytes, wanted, range).or(past_end)
 }
 

@@ -136,7 +136,7 @@ impl<'k> Draft<'k> {
             drop(values);
             let mut edits = Edits::default();
             let result = decide(value, &selection.location(&selection.matches()[0]), &mut edits, &mut budget)?;
-            return self.apply(edits).map(|()| smallvec::smallvec![result]);
+            return self.apply(edits).map(|()| PerMatch::from([result]));
         }
         let max_passes = if self.limits.is_from_primary { usize::MAX } else { MAX_PASSES };
         let too_often = Error::text("ERR the path selects the same value too many times");

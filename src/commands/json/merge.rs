@@ -39,7 +39,7 @@ fn merge_into(mut draft: Draft<'_>, path: &Path<'_>, patch: Json<'_>) -> Result<
         }
         limits.check_depth(location.len(), depth)?;
         edits.count_as_change();
-        plan_merge(old, patch, fresh.root(), &mut Location::from_slice(location), edits, budget).map(Some)
+        plan_merge(old, patch, fresh.root(), &mut Location::from(location), edits, budget).map(Some)
     })?;
     // As in Redis, a new member keeps the nulls of the patch.
     if results.is_empty() { set_in(draft, path, patch, Condition::IfMissing) } else { Ok(draft.finish()) }

@@ -46,7 +46,7 @@ const NOT_A_STRING: Error = Error::text("WRONGTYPE wrong type of path value - ex
 const MAX_UNCOUNTED_MATCHES: usize = if cfg!(test) { 4 } else { 512 << 10 };
 
 /// One item for each value that a path selects. Most paths select one.
-type PerMatch<T> = SmallVec<[T; 2]>;
+type PerMatch<T> = SmallVec<T, 2>;
 
 impl From<Limit> for Error {
     fn from(limit: Limit) -> Error {

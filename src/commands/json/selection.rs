@@ -26,7 +26,7 @@ pub(super) struct Match {
 
 /// The locations of arrays and objects, each after its length. Consecutive matches in one container share its location.
 #[derive(Default)]
-struct Containers(SmallVec<[u32; 8]>);
+struct Containers(SmallVec<u32, 8>);
 
 impl Containers {
     /// Adds a location, and returns its offset.
@@ -91,7 +91,7 @@ impl Selection {
                     selection.push(location);
                     values.push(value);
                 } else if words == 0 || *container != *latest_container {
-                    latest_container = Location::from_slice(container);
+                    latest_container = Location::from(container);
                     words += location.len();
                 }
             }
@@ -193,7 +193,7 @@ pub(super) fn cursor<'a>(root: Json<'a>) -> impl FnMut(&[u32]) -> Option<Json<'a
     /// Beyond this distance, searching for an entry is faster than passing over those before it.
     const MAX_PASSED_ENTRIES: u32 = 256;
     // For each level of the latest location: the position, the value there, and the entries after it.
-    let mut levels: SmallVec<[(u32, Json<'a>, Entries<'a>); 4]> = SmallVec::new();
+    let mut levels: SmallVec<(u32, Json<'a>, Entries<'a>), 4> = SmallVec::new();
     move |location| {
         let mut value = root;
         for (depth, &position) in location.iter().enumerate() {

@@ -108,7 +108,7 @@ impl World {
     pub(crate) fn disturb_network(&mut self, host: usize, other: usize, members: &[usize]) {
         match self.env.dice.between(0, 5) {
             0..2 => {
-                self.env.network.rejecting = Some(host).filter(|_| self.env.dice.percent(50));
+                self.env.network.rejecting = self.env.dice.percent(50).then_some(host);
                 self.note(format!("isolate {host}, and refuse connections to {:?}", self.env.network.rejecting));
                 self.env.network.isolate(host);
             }

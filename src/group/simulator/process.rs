@@ -90,8 +90,7 @@ impl Process {
         self.machine.set_dialled_as([&*env.addresses[self.host]].into_iter());
         let wait = self.plane.longest_wait(env.now_ms);
         let longest_wait = wait.map(|(since_ms, trouble)| (self.clock.at(since_ms), trouble));
-        let clock_origin_ms =
-            Some(START_UNIX_MS + env.now_ms - clock_ms).filter(|_| self.machine.settings.is_in_cluster);
+        let clock_origin_ms = self.machine.settings.is_in_cluster.then_some(START_UNIX_MS + env.now_ms - clock_ms);
         self.machine.step(Data { longest_wait, clock_origin_ms, ..self.plane.describe(env.now_ms) }, clock_ms);
         self.has_stepped = true;
         self.plane.obey(env, self.machine.orders());

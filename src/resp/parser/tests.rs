@@ -376,6 +376,6 @@ fn clean_frame_requires_crlf_after_every_line() {
         assert_eq!(parsed, Ok(Parsed::Command { consumed: bytes.len() }));
         let args = parser.args(bytes);
         assert_eq!(args.frame(), Some(bytes));
-        assert_eq!(args.clean_frame(), Some(bytes).filter(|_| clean), "{}", bytes.escape_ascii());
+        assert_eq!(args.clean_frame(), clean.then_some(bytes), "{}", bytes.escape_ascii());
     }
 }

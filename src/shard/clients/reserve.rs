@@ -44,7 +44,7 @@ pub(super) fn admit(env: &Env, listener: Listener) -> Option<Listener> {
         _ => return None,
     };
     let add = |count: usize| (count < RESERVED_CONNECTIONS).then_some(count + 1);
-    env.shared.clients.entering_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| reserved)
+    env.shared.clients.entering_reserve.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| reserved)
 }
 
 impl Shard {

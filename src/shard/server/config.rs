@@ -65,7 +65,7 @@ async fn set(call: &TaskCall) -> Result<(), Error> {
         // moving it.
         let _ = sync_log(call).await;
     }
-    let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
+    let pairs = words.as_chunks::<2>().0.iter().map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
     let origin = call.here(|shard, _| shard.clients.get(call.socket).map_or(Origin::Remote, origin_of));
     let receipt = reconfigure::set(&call.core, pairs, origin).await.map_err(Error::with)?;
     group_events::publish(&call.core, &words).await;

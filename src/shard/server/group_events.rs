@@ -16,7 +16,8 @@ use crate::shard::{Env, Shard};
 /// Reports the value to the group, if it is among the names and values of a successful CONFIG SET.
 pub(super) async fn publish(core: &Rc<Core<Shard>>, words: &[&[u8]]) {
     if core.with(|shard, _| shard.env.config.group.is_some())
-        && let Some(pair) = words.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(b"notify-keyspace-events"))
+        && let Some(pair) =
+            words.as_chunks::<2>().0.iter().find(|pair| pair[0].eq_ignore_ascii_case(b"notify-keyspace-events"))
         && let Some(events) = KeyspaceEvents::parse(&String::from_utf8_lossy(pair[1]))
     {
         ask_control(core, |answer| ControlRequest::Catalog(CatalogRequest::ChangeEvents { events, answer })).await;

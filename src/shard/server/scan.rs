@@ -26,7 +26,7 @@ use crate::types::numbers::parse_u64;
 
 /// The options of SCAN.
 pub(super) struct ScanOptions {
-    pattern: Option<SmallVec<[u8; 64]>>,
+    pattern: Option<SmallVec<u8, 64>>,
     types: TypeFilter,
     pub count: usize,
 }
@@ -52,7 +52,7 @@ impl ScanOptions {
         if args.is(at, "count") {
             self.count = usize::try_from(int(value)?).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
         } else if args.is(at, "match") {
-            self.pattern = (value != b"*").then(|| SmallVec::from_slice(value));
+            self.pattern = (value != b"*").then(|| SmallVec::from(value));
         } else if args.is(at, "type") {
             self.types = Kind::named(value).map_or(TypeFilter::Unknown, TypeFilter::Only);
         } else {

@@ -39,7 +39,7 @@ async fn pass<C: Collector>(
         let owner = call.here(|shard, _| shard.env.slots.shard_of(slot_at(from)));
         let slice = call.on(owner, move |shard, _| {
             let began_us = clock::steady_us();
-            let keyspace = Some(shard.data.keyspace()).filter(|_| !shard.slot_moves.has_keys_in_transit());
+            let keyspace = (!shard.slot_moves.has_keys_in_transit()).then(|| shard.data.keyspace());
             let last = keyspace.and_then(|keyspace| keyspace.collect_slice(from, &mut collector));
             (collector, last, work_us + clock::steady_us().saturating_sub(began_us))
         });

@@ -220,7 +220,7 @@ pub(crate) struct Container {
 pub(crate) struct Builder {
     out: Buffer,
     /// The hashes of the names in all open objects, by which duplicates are found.
-    name_hashes: SmallVec<[u64; 32]>,
+    name_hashes: SmallVec<u64, 32>,
     depth: usize,
     max_depth: usize,
 }

@@ -15,7 +15,7 @@ use super::tree::{Index, RUN_BYTES, Run, Tree};
 use super::{Document, Json, Limit, MAX_DOCUMENT_BYTES, Number};
 
 /// The place of a value in a document: its position in each array or object around it, from the outside in.
-pub(crate) type Location = SmallVec<[u32; 6]>;
+pub(crate) type Location = SmallVec<u32, 6>;
 
 /// The position after the last entry of any array or object.
 pub(crate) const END: usize = u32::MAX as usize;
@@ -42,7 +42,7 @@ struct Edit<'a> {
 /// No change may be at or within a value that another one replaces, removes, or inserts before.
 #[derive(Default)]
 pub(crate) struct Edits<'a> {
-    edits: SmallVec<[Edit<'a>; 2]>,
+    edits: SmallVec<Edit<'a>, 2>,
     /// An upper bound for the bytes by which the text grows.
     growth: isize,
     /// The memory that the new values take beyond their text, less that of the values that they replace.
@@ -83,7 +83,7 @@ impl<'a> Edits<'a> {
 
     #[inline(always)]
     fn push(&mut self, location: &[u32], position: Option<usize>, action: Action<'a>, growth: isize) {
-        let mut location = Location::from_slice(location);
+        let mut location = Location::from(location);
         if let Some(position) = position {
             location.push(position as u32);
         }

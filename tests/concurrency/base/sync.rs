@@ -136,12 +136,12 @@ impl AtomicU64 {
     }
 
     #[track_caller]
-    pub(crate) fn fetch_update(
+    pub(crate) fn try_update(
         &self,
         set: Ordering,
         fetch: Ordering,
         update: impl Fn(u64) -> Option<u64>,
     ) -> Result<u64, u64> {
-        self.access().fetch_update(effective(set, AcqRel), fetch, |word| update(word).inspect(|_| self.switch.pass()))
+        self.access().try_update(effective(set, AcqRel), fetch, |word| update(word).inspect(|_| self.switch.pass()))
     }
 }

@@ -32,7 +32,8 @@ fn anonymous_hello(reply: Reply) -> Reply {
             Reply::Map(pairs)
         }
         Reply::Array(items) => {
-            let mut pairs: Vec<_> = items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            let mut pairs: Vec<_> =
+                items.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
             hide(&mut pairs);
             Reply::Array(pairs.into_iter().flat_map(|(k, v)| [k, v]).collect())
         }

@@ -209,8 +209,6 @@ impl Lexer<'_, '_> {
     #[inline]
     fn skip(&mut self, punctuation: u8) -> bool {
         let found = self.peek() == punctuation;
-        // This is not written as `+= usize::from(found)`, because an optimisation pass of rustc 1.95
-        // (SimplifyComparisonIntegral) miscompiles that form.
         if found {
             self.offset += 1;
         }
@@ -332,7 +330,7 @@ fn unescape(text: &[u8]) -> Result<(char, usize), Token> {
         b'f' => '\x0c',
         b'r' => '\r',
         b'u' => {
-            let units = text.chunks_exact(6).map_while(|sequence| {
+            let units = text.as_chunks::<6>().0.iter().map_while(|sequence| {
                 let mut digits = sequence.strip_prefix(b"\\u")?.iter();
                 digits.try_fold(0, |unit, &digit| Some(unit << 4 | char::from(digit).to_digit(16)? as u16))
             });

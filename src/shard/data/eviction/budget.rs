@@ -72,7 +72,7 @@ impl Level {
     #[inline]
     pub(in crate::shard::data) fn note_freed(&self, bytes: usize) {
         let lower = |level: usize| (level > 1 && bytes > 0).then(|| level.saturating_sub(bytes / 2).max(1));
-        _ = self.0.fetch_update(Relaxed, Relaxed, lower);
+        _ = self.0.try_update(Relaxed, Relaxed, lower);
     }
 }
 

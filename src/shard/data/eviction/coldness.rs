@@ -248,7 +248,7 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
             // A blocked shard retries by itself. Two of them would otherwise wake each other without end.
             return self.with_garbage().filter(|shard| (self.of)(*shard).coldness() != Coldness::Blocked).for_each(ask);
         }
-        let (own, mut cold) = ((self.of)(self.own), SmallVec::<[_; 64]>::new());
+        let (own, mut cold) = ((self.of)(self.own), SmallVec::<_, 64>::new());
         let (slowest, mut keys) = (turn.slowest.unwrap_or(own.progress(&turn)), own.evictable.load(Relaxed));
         for (shard, report) in self.others() {
             let (progress, age_ms) = (report.progress(&turn), report.age_ms(self.now.steady_ms));

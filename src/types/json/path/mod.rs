@@ -21,7 +21,7 @@ pub(crate) const MAX_PATH_BYTES: usize = 1 << 20;
 
 /// A parsed path. It borrows the names from its text.
 pub(crate) struct Path<'a> {
-    segments: SmallVec<[Segment<'a>; 6]>,
+    segments: SmallVec<Segment<'a>, 6>,
     is_legacy: bool,
 }
 

@@ -208,7 +208,7 @@ impl<'a> Search<'a, '_> {
             Condition::Exists(operand) => self.any(operand, value, |_, _| Ok(true)),
             // A comparison holds if it does for any two values of its operands, and `!=` is the negation of `==`.
             Condition::Compare(left, operator, right) => {
-                let mut kept = SmallVec::<[Json<'_>; 2]>::new();
+                let mut kept = SmallVec::<Json<'_>, 2>::new();
                 let has_more = self.any(right, value, |_, b| {
                     kept.push(b);
                     Ok(kept.len() == MAX_KEPT_VALUES)
