@@ -20,12 +20,11 @@ struct UsableBytes(AtomicU64);
 
 static USABLE_BYTES: UsableBytes = UsableBytes(AtomicU64::new(0));
 
-/// Configures the allocators, and fits them to the limit of the process, if it has one.
+/// Configures the allocators for the process's limit, if it has one.
 ///
 /// # Safety
 /// The process has one thread, and has not allocated yet.
 pub unsafe extern "C" fn fit_to_limit() {
-    memory::set_options();
     let Some(limit) = sys::mapping_limit_bytes() else { return };
     USABLE_BYTES.0.store(limit / 100 * USABLE_PERCENT, Ordering::Relaxed);
     memory::use_small_arenas();

@@ -20,10 +20,6 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
-use mimalloc::sys::{
-    mi_option_arena_max_object_size, mi_option_arena_purge_min_size, mi_option_arena_purge_mult,
-    mi_option_arena_reserve, mi_option_purge_delay, mi_option_remap_threshold,
-};
 
 use super::resident::Resident;
 use super::slab;
@@ -136,6 +132,10 @@ impl Drop for SlotReleaser {
 }
 
 /// mimalloc with byte counters. Install it as the `#[global_allocator]`.
+///
+/// mimalloc aligns every memory block to its size class, up to 16 bytes. Its *aligned* allocation functions do not rely
+/// on that, and waste memory: a request for 96 bytes aligned to 8 returns a block of 112. They are therefore used only
+/// for stricter alignments.
 pub struct Counting;
 
 /// Returns whether mimalloc's default alignment for this size satisfies `layout`.
@@ -144,8 +144,9 @@ fn has_default_alignment(layout: Layout) -> bool {
     layout.align() <= 8 || (layout.align() <= 16 && layout.size() > 8)
 }
 
-// SAFETY: every method forwards its arguments to one allocator, which upholds the contract. `mi_malloc` is only used
-// where its alignment suffices, and `mi_free` accepts any block. Counting neither allocates nor unwinds.
+// SAFETY: every method forwards its arguments to one allocator, which upholds the contract. The unaligned entry points
+// are only used where their alignment suffices, and `mi_free` and `mi_realloc` accept blocks of either kind. Counting
+// neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -157,6 +158,8 @@ unsafe impl GlobalAlloc for Counting {
                 // The padding is never touched, so it takes no memory.
                 MiMalloc
                     .alloc(Layout::from_size_align_unchecked(layout.size().max(LARGE_BLOCK_BYTES.end), layout.align()))
+            } else if has_default_alignment(layout) {
+                mi_malloc(layout.size())
             } else {
                 MiMalloc.alloc(layout)
             }
@@ -168,8 +171,15 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
-        let block =
-            unsafe { if USE_SYSTEM_ALLOCATOR { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } };
+        let block = unsafe {
+            if USE_SYSTEM_ALLOCATOR {
+                System.alloc_zeroed(layout)
+            } else if has_default_alignment(layout) {
+                mi_zalloc(layout.size())
+            } else {
+                MiMalloc.alloc_zeroed(layout)
+            }
+        };
         debug_assert!(block.addr().is_multiple_of(layout.align()));
         count_allocation(block, layout)
     }
@@ -185,9 +195,8 @@ unsafe impl GlobalAlloc for Counting {
             // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
             unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
         }
-        // SAFETY: the caller upholds the `GlobalAlloc` contract. `MiMalloc::dealloc` would rely on the layout's size,
-        // which is wrong after a failed resize.
-        unsafe { if USE_SYSTEM_ALLOCATOR { System.dealloc(block, layout) } else { mi_free(block) } }
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
+        unsafe { if USE_SYSTEM_ALLOCATOR { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
     }
 
     #[inline]
@@ -215,6 +224,8 @@ unsafe impl GlobalAlloc for Counting {
                 System.realloc(block, layout, new_size)
             } else if plain && is_moved_in_steps(layout.size(), new_size) {
                 move_in_steps(block, layout.size(), new_size)
+            } else if plain {
+                mi_realloc(block, new_size)
             } else {
                 MiMalloc.realloc(block, layout, new_size)
             }
@@ -477,8 +488,10 @@ pub(crate) fn release_list<T: Copy>(list: Vec<T>) {
 
 /// Sets how long mimalloc keeps a free page for reuse, and returns the previous time.
 pub(super) fn replace_purge_delay_ms(delay_ms: c_long) -> c_long {
-    let previous_ms = mi_option_get(mi_option_purge_delay);
-    mi_option_set(mi_option_purge_delay, delay_ms);
+    /// A value of `mi_option_t`.
+    const PURGE_DELAY: c_int = 15;
+    let previous_ms = mi_option_get(PURGE_DELAY);
+    mi_option_set(PURGE_DELAY, delay_ms);
     previous_ms
 }
 
@@ -532,21 +545,15 @@ pub(super) fn first_arena() -> Option<Range<usize>> {
     maps.lines().filter_map(addresses).find(|mapping| mapping.contains(&std::ptr::from_ref(&*block).addr()))
 }
 
-/// Replaces those of mimalloc's defaults that trade memory for speed.
-pub(super) fn set_options() {
-    // Otherwise only whole huge pages are returned to the operating system, and only after four seconds.
-    mi_option_set(mi_option_arena_purge_min_size, 4);
-    mi_option_set(mi_option_arena_purge_mult, 1);
-    // Otherwise a large block that grows reserves twice its size.
-    mi_option_set(mi_option_remap_threshold, 0);
-}
-
 /// Makes mimalloc reserve address space in small steps instead of 1 GiB at a time. A block that is too large for such
 /// an arena gets its own mapping, which is unmapped when the block is freed.
 pub(super) fn use_small_arenas() {
+    // Values of `mi_option_t`. mimalloc keeps the numbers of retired options, so these do not shift.
+    const ARENA_RESERVE: c_int = 23;
+    const ARENA_MAX_OBJECT_SIZE: c_int = 45;
     const STEP_KIB: c_long = 32 << 10;
-    mi_option_set(mi_option_arena_reserve, STEP_KIB);
-    mi_option_set(mi_option_arena_max_object_size, STEP_KIB);
+    mi_option_set(ARENA_RESERVE, STEP_KIB);
+    mi_option_set(ARENA_MAX_OBJECT_SIZE, STEP_KIB);
 }
 
 /// Reserves an address range that mimalloc uses up before reserving more by itself. Returns the range.
@@ -564,7 +571,7 @@ pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
 }
 
 unsafe extern "C" {
-    // Unlike in `mimalloc::sys`, these take blocks as bytes, and are marked safe where they are.
+    // Part of mimalloc's stable interface, linked through the mimalloc crate.
     safe fn mi_good_size(bytes: usize) -> usize;
     safe fn mi_collect(force: bool);
     fn mi_unsafe_heap_page_is_under_utilized(heap: *mut u8, block: *const u8, percent: usize) -> bool;
@@ -574,6 +581,8 @@ unsafe extern "C" {
     fn mi_arena_area(arena: *mut u8, bytes: *mut usize) -> *mut u8;
     fn mi_malloc(bytes: usize) -> *mut u8;
     fn mi_free(block: *mut u8);
+    fn mi_zalloc(bytes: usize) -> *mut u8;
+    fn mi_realloc(block: *mut u8, bytes: usize) -> *mut u8;
 }
 
 /// The size of the two reference counts that precede the contents of an `Arc`.
