@@ -566,8 +566,7 @@ fn groups() -> Table {
                 shard::FORWARDING_MS / 1000,
                 shard::EXIT_FORWARDING_MS / 1000
             ),
-            "An idle client is closed just after its next reply, or within half a second. After a second, busy and \
-             blocked ones are closed after their outstanding replies. \
+            "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies. \
              Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port.",
         )
         .row(

@@ -22,8 +22,6 @@
 //! - No command is sent before the primary has accepted the session, because it would run with the member's rights.
 //! - A command runs here only when no reply of the primary is outstanding, so commands and replies stay in order.
 //! - If a link fails, its client is closed. An unanswered command may have run.
-//! - When forwarding ends, a client is closed just after a reply if possible. Its next command is furthest away then, and
-//!   the connections of a pool are not all closed at once.
 //! - A link is not read while its client does not read. After its window, a client is closed if it reads nothing for
 //!   too long ([`patience_for`]), and at the latest after [`DRAIN_TIMEOUT`].
 
@@ -205,13 +203,7 @@ impl Situation<'_> {
                 && client.upstream.is_none()
                 && client.identity.connected_ms <= window.began_ms
                 && self.view.primary.is_some();
-            let idle_ms = if misses_events {
-                self.view.changed_ms
-            } else if client.upstream.is_some() && client.traffic.active_ms < window.end_ms {
-                window.last_call_ms()
-            } else {
-                window.end_ms
-            };
+            let idle_ms = if misses_events { self.view.changed_ms } else { window.end_ms };
             self.is_time_to_close(connection, idle_ms, window.deadline_ms())
         } else if client.upstream.is_some() || client.paused_by.has(PauseReason::DISMISSED) {
             false
@@ -229,8 +221,6 @@ impl Situation<'_> {
             return Advance::Close;
         } else if self.lacks_link(connection) {
             return Advance::BeginSession;
-        } else if let Some(advance) = self.close_after_late_reply(connection) {
-            return advance;
         }
         let Connection { input, client } = connection;
         // The client may have sent its held commands to the new primary itself.
@@ -260,19 +250,6 @@ impl Situation<'_> {
                 Advance::Wait(resubscribed_ms - self.now_ms)
             }
             Stage::Open(_) => self.exchange(client, deadline_ms),
-        }
-    }
-
-    /// Acts on a reply that follows the end of the window. The periodic check would come at a random time.
-    fn close_after_late_reply(&self, connection: &Connection) -> Option<Advance> {
-        let client = &connection.client;
-        let is_late = client.upstream.is_some() && client.traffic.active_ms >= self.window_of(client).end_ms;
-        if !(is_late && is_between_commands(connection)) {
-            return None;
-        }
-        match (client.traffic.active_ms + IDLE_BEFORE_CLOSE_MS).saturating_sub(self.now_ms) {
-            0 => (self.check(connection) == Check::Dismiss).then_some(Advance::Dismiss),
-            wait_ms => Some(Advance::Wait(wait_ms)),
         }
     }
 
@@ -309,7 +286,7 @@ impl Situation<'_> {
 
     /// Whether a transaction that begins now might be cut in two. Libraries that resend commands would run its rest alone.
     pub(super) fn is_too_late_for_transaction(&self, client: &Client) -> bool {
-        self.now_ms >= self.window_of(client).last_call_ms()
+        self.now_ms >= self.window_of(client).end_ms + FORWARDING_GRACE_MS / 2
     }
 
     /// Whether this member has just handed over, so that clients may still mistake it for the primary.
@@ -412,7 +389,7 @@ impl Situation<'_> {
         let is_slow = client.identity.lib_name.starts_with("node-redis");
         let wait_ms = if is_slow { SLOW_SWITCH_NOTICE_MS } else { SWITCH_NOTICE_MS };
         // The commands must still be forwarded before the window's deadline.
-        let until_ms = (self.view.changed_ms + wait_ms).min(self.view.window.last_call_ms());
+        let until_ms = (self.view.changed_ms + wait_ms).min(self.view.window.end_ms + FORWARDING_GRACE_MS / 2);
         !self.uses_primary_port(client) && client.identity.connected_ms < self.view.changed_ms && self.now_ms < until_ms
     }
 
@@ -491,25 +468,6 @@ mod tests {
         upstream.has_published = true;
         assert_eq!(advance_after(&view, 1, &mut connection), Advance::Wait(RESUBSCRIPTION_MS - 1));
         assert!(matches!(advance_after(&view, RESUBSCRIPTION_MS, &mut connection), Advance::Exchange { .. }));
-    }
-
-    #[test]
-    fn a_forwarded_client_is_closed_just_after_its_next_reply_or_after_a_silence() {
-        let (view, mut connection) = after_hand_over(PRIMARY_PORT);
-        let link = Link { socket: connection.client.socket, member: "b".into() };
-        connection.client.upstream.as_mut().expect("a session").stage = Stage::Open(link);
-        let at = |after_end_ms| Situation {
-            view: &view,
-            now_ms: view.window.end_ms + after_end_ms,
-            standing: Standing::Replica,
-            is_in_cluster: false,
-            primary_port: PRIMARY_PORT,
-        };
-        assert_eq!((0..2000).find(|ms| at(*ms).check(&connection) == Check::Dismiss), Some(FORWARDING_GRACE_MS / 2));
-
-        connection.client.traffic.active_ms = view.window.end_ms + 100;
-        assert_eq!(at(100).advance(&mut connection), Advance::Wait(IDLE_BEFORE_CLOSE_MS));
-        assert_eq!(at(100 + IDLE_BEFORE_CLOSE_MS).advance(&mut connection), Advance::Dismiss);
     }
 
     #[test]

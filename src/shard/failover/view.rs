@@ -18,11 +18,6 @@ impl Window {
         Window { end_ms: self.end_ms.min(self.began_ms + FORWARDING_MS), ..self }
     }
 
-    /// Returns until when a forwarded client may begin its last exchange. A silent one is closed then.
-    pub(crate) fn last_call_ms(self) -> u64 {
-        self.end_ms + FORWARDING_GRACE_MS / 2
-    }
-
     /// Returns the time from which no further command is forwarded.
     pub(crate) fn deadline_ms(self) -> u64 {
         if self.end_ms == 0 { 0 } else { self.end_ms + FORWARDING_GRACE_MS }
