@@ -91,6 +91,14 @@ LIMITS = {
         finding=r"RedisResponseTimeoutException: .* L:\S+ ! R:.*|popped element never arrived",
         ends_with_timeouts=False,
     ),
+    "redisson-end-of-forwarding": Limit(
+        "redisson/(primary|haproxy)/.*",
+        "failover|sentinel-failover",
+        source="It writes to a pooled connection before it has read the close, and then waits 3 s for a reply.",
+        remedy="Set a long group-forwarding-time.",
+        finding="RedisResponseTimeoutException: .*",
+        ends_with_timeouts=False,
+    ),
     "redisson-closed-lock": Limit(
         "redisson/sentinel/lock",
         "failover|sentinel-failover|rolling-restart",
