@@ -48,7 +48,7 @@ pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 /// How long relays to a removed member stay open. It may have just handed over, and closes them when it stops forwarding.
 pub const REMOVAL_GRACE: Duration = Duration::from_millis(FORWARDING_MS + 2 * FORWARDING_GRACE_MS);
-/// The interval of the checks whether a client has received its last byte. Its input is discarded until then.
+/// How long a client's input is discarded after its last byte is sent. It is extended while the client is still receiving.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 /// The least time between two warnings that the primary refuses this member.
 pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);

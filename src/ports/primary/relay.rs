@@ -75,6 +75,11 @@ struct Relay {
 }
 
 impl Relay {
+    fn new(client: Side, primary: Option<Side>, member: Option<String>) -> Relay {
+        let progress = DeliveryProgress::default();
+        Relay { client, primary, member, is_ending: false, deadline: None, lingers_until: None, progress }
+    }
+
     /// Moves bytes on after an event. Returns false if the relay is finished.
     fn advance(&mut self, io: &mut PortIo, env: &mut Env) -> bool {
         let was_shut = self.client.is_shut;
@@ -135,15 +140,7 @@ impl Relays {
     pub(super) fn join(&mut self, io: &mut PortIo, env: &mut Env, client: OwnedFd, primary: OwnedFd, first: Vec<u8>) {
         let (client, primary) = (Side::attach(io, client, first), Side::attach(io, primary, Vec::new()));
         let sockets = [client.socket, primary.socket];
-        let key = self.relays.insert(Relay {
-            client,
-            primary: Some(primary),
-            member: env.status.primary.clone(),
-            is_ending: false,
-            deadline: None,
-            lingers_until: None,
-            progress: DeliveryProgress::default(),
-        });
+        let key = self.relays.insert(Relay::new(client, Some(primary), env.status.primary.clone()));
         self.keys.extend(sockets.map(|socket| (socket, key)));
         self.relays[key].advance(io, env);
     }
@@ -151,15 +148,7 @@ impl Relays {
     /// Sends a client one reply, after a TLS handshake if the port has TLS, and closes it.
     pub(super) fn refuse(&mut self, io: &mut PortIo, env: &mut Env, fd: OwnedFd, reply: &[u8]) {
         let Ok(transport) = env.config.replication_tls().as_ref().map(tls::Context::accept).transpose() else { return };
-        let mut relay = Relay {
-            client: Side::attach(io, fd, reply.to_vec()),
-            primary: None,
-            member: None,
-            is_ending: false,
-            deadline: None,
-            lingers_until: None,
-            progress: DeliveryProgress::default(),
-        };
+        let mut relay = Relay::new(Side::attach(io, fd, reply.to_vec()), None, None);
         let socket = relay.client.socket;
         relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
         match transport {

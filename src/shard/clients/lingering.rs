@@ -3,7 +3,7 @@
 //! A client is removed at once, so nothing is added to its output. Its socket lingers if replies may still be on their
 //! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends
 //! its last output, then the end of the stream, and discards input until the peer closes. It gives up when the peer
-//! receives nothing for too long ([`patience_for`]), and at the latest after [`DRAIN_TIMEOUT`].
+//! receives nothing for too long ([`linger_timeout_of`]), and at the latest after [`DRAIN_TIMEOUT`].
 
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
@@ -41,7 +41,7 @@ struct LastOutput {
 }
 
 /// Returns how long a client may receive none of its last replies. Another member's buffers hide its progress.
-pub(in crate::shard) fn patience_for(client: &Client) -> Duration {
+pub(in crate::shard) fn linger_timeout_of(client: &Client) -> Duration {
     if client.identity.path == Path::Direct { LINGER_TIMEOUT } else { DRAIN_TIMEOUT }
 }
 
@@ -113,7 +113,7 @@ fn take_output_to_linger_for(
             && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
         let has_output = !cold.is_empty() || !warm.is_empty() || client.output.sending_bytes > 0;
         let lingers = has_output || has_just_sent || io.fd(socket).map_or(0, unsent_bytes) > 0;
-        lingers.then_some(LastOutput { cold, warm, patience: patience_for(client) })
+        lingers.then_some(LastOutput { cold, warm, patience: linger_timeout_of(client) })
     })?
 }
 

@@ -23,14 +23,14 @@
 //! - A command runs here only when no reply of the primary is outstanding, so commands and replies stay in order.
 //! - If a link fails, its client is closed. An unanswered command may have run.
 //! - A link is not read while its client does not read. After its window, a client is closed if it reads nothing for
-//!   too long ([`patience_for`]), and at the latest after [`DRAIN_TIMEOUT`].
+//!   too long ([`linger_timeout_of`]), and at the latest after [`DRAIN_TIMEOUT`].
 
 use super::places::Place;
 use super::view::{PrimaryView, Window};
 use crate::resp::Proto;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::upstream::{Path, Purpose, Stage, Upstream};
-use crate::shard::clients::lingering::patience_for;
+use crate::shard::clients::lingering::linger_timeout_of;
 use crate::shard::limits::{
     DRAIN_TIMEOUT, FORWARDING_GRACE_MS, FORWARDING_MS, IDLE_BEFORE_CLOSE_MS, LINGER_TIMEOUT, MIN_CONNECTION_MS,
     NOTICE_DELAY_MS, RESUBSCRIPTION_MS, SLOW_SWITCH_NOTICE_MS, STALE_ADDRESS_MS, SWITCH_NOTICE_MS,
@@ -256,7 +256,7 @@ impl Situation<'_> {
     fn exchange(&self, client: &Client, deadline_ms: u64) -> Advance {
         let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
         // The sweep of clients advances `sent_ms` for a slow reader too.
-        let stalled_ms = deadline_ms.max(client.output.sent_ms) + patience_for(client).as_millis() as u64;
+        let stalled_ms = deadline_ms.max(client.output.sent_ms) + linger_timeout_of(client).as_millis() as u64;
         let reading = if !(client.paused_by.has(PauseReason::OUTPUT) && client.awaits_upstream()) {
             Reading::On
         } else if self.now_ms >= stalled_ms.min(deadline_ms + DRAIN_TIMEOUT.as_millis() as u64) {
