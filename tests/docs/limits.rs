@@ -587,7 +587,8 @@ fn groups() -> Table {
                 shard::DRAIN_TIMEOUT.as_secs()
             ),
             "The client is closed without the rest. Its unanswered commands may have run. A primary cannot see a relayed \
-             client's progress, and always allows it the longer time.",
+             client's progress, and always allows it the longer time. Progress is what TCP reports, so a client \
+             that reads under 30 kB/s, or has a large receive buffer, can count as stalled.",
         )
         .row(
             "time that a stopping member stays for the clients that it relays",

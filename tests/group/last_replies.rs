@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use basalt::shard::limits::{LINGER_TIMEOUT, MIN_CONNECTION_MS, OUTPUT_PAUSE_BYTES};
+use basalt::shard::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT, MIN_CONNECTION_MS, OUTPUT_PAUSE_BYTES};
 use socket2::SockRef;
 
 use crate::common::{WAIT_TIMEOUT, wait_until};
@@ -91,6 +91,20 @@ fn a_hand_over_waits_for_slow_readers_only() {
         wait_until("a stalled client is closed", || reader.stream.write_all(b"\r\n").is_err());
         assert!(!reader.gets_all_replies(&group));
     }
+}
+
+#[test]
+fn a_relay_closes_a_stalled_client_that_the_primary_has_closed() {
+    let group = start(&[("group-timeout", "5000")]);
+    let primary = group.settle();
+    let mut reader = Reader::connect(&group, port_of(&group, (primary + 1) % 3), LARGE_BYTES).request(1);
+    assert_eq!(group[primary].conn().ok(&format!("CLIENT KILL ADDR {}", reader.counter)).int(), 1);
+    // The primary's close waits behind unread data, unless input turns it into a reset.
+    for _ in 0..DRAIN_TIMEOUT.as_secs() {
+        reader.step(0);
+        thread::sleep(Duration::from_secs(1));
+    }
+    wait_until("the client is closed", || reader.stream.write_all(b"\r\n").is_err());
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::net::tls;
 use crate::ports::limits::{FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
-use crate::runtime::{DeliveryProgress, Event, SocketId, is_delivered};
+use crate::runtime::{DeliveryProgress, Event, SocketId, detect_hang_ups, is_delivered};
 use crate::shard::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT_MS, LINGER_TIMEOUT};
 
 /// One of a relay's connections.
@@ -222,9 +222,20 @@ impl Relays {
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
+        self.notice_unread_closes(io, env);
         let expired = self.relays.iter_mut().filter_map(|(key, relay)| relay.has_expired(io, env).then_some(key));
         for key in expired.collect::<Vec<_>>() {
             self.close(io, key);
+        }
+    }
+
+    /// Starts the deadline of each paused relay whose primary has closed. No event reports that while it is not read.
+    fn notice_unread_closes(&mut self, io: &mut PortIo, env: &mut Env) {
+        let paused = self.relays.iter_mut().filter(|(_, relay)| relay.client.unsent.len() >= RELAY_PAUSE_BYTES);
+        let (fds, relays): (Vec<_>, Vec<_>) =
+            paused.filter_map(|(_, relay)| Some((io.fd(relay.primary.as_ref()?.socket)?, relay))).unzip();
+        for (relay, _) in relays.into_iter().zip(detect_hang_ups(&fds)).filter(|(_, has_hung_up)| *has_hung_up) {
+            relay.end_within(env, DRAIN_TIMEOUT);
         }
     }
 }
