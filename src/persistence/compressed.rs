@@ -60,7 +60,8 @@ fn unpack(file: File, path: &Path, envelope: [u8; ENVELOPE_BYTES]) -> io::Result
     Ok(copy)
 }
 
-/// The input of a frame that has not ended. The LZ4 decoder would accept a file that is cut between two blocks.
+/// The input of a frame that has not ended. The LZ4 decoder would accept an empty input, or a legacy frame that is cut
+/// between two blocks.
 struct Unfinished<R>(R);
 
 impl<R: Read> Read for Unfinished<R> {

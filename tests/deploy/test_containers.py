@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds both images with a real engine and without a registry, and runs them under Docker Compose.
 
-Needs root, a local Docker Engine whose containers this machine can reach, Compose 2.20 or newer, Python 3.11,
+Needs root, a local Docker Engine whose containers this machine can reach, Compose 2.20 or newer, Python 3.15,
 debootstrap, redis-cli, Rust from rustup, the ports 6379 and 7379 to 7381 of 127.0.0.1, and the subnet 172.30.33.0/24.
 
   COMPOSE         the Compose command, by default `docker compose`
