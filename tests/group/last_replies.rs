@@ -98,6 +98,8 @@ fn a_relay_closes_a_stalled_client_that_the_primary_has_closed() {
     let group = start(&[("group-timeout", "5000")]);
     let primary = group.settle();
     let mut reader = Reader::connect(&group, port_of(&group, (primary + 1) % 3), LARGE_BYTES).request(1);
+    // The buffers on the way fill, and the relay pauses.
+    thread::sleep(Duration::from_secs(1));
     assert_eq!(group[primary].conn().ok(&format!("CLIENT KILL ADDR {}", reader.counter)).int(), 1);
     // The primary's close waits behind unread data, unless input turns it into a reset.
     for _ in 0..DRAIN_TIMEOUT.as_secs() {
