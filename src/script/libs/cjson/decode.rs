@@ -209,6 +209,8 @@ impl Lexer<'_, '_> {
     #[inline]
     fn skip(&mut self, punctuation: u8) -> bool {
         let found = self.peek() == punctuation;
+        // This is not written as `+= usize::from(found)`, because an optimisation pass of rustc 1.95
+        // (SimplifyComparisonIntegral) miscompiles that form.
         if found {
             self.offset += 1;
         }
