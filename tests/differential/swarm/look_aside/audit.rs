@@ -12,13 +12,16 @@ use crate::common::node::Info;
 use crate::differential::generator::words;
 use crate::differential::swarm::checks::eventually;
 
-/// The share of the capacity that may be evicted beyond twice the bytes written.
+/// The share of the capacity that may be evicted beyond twice the bytes written. It covers the last victim, which may be
+/// the largest item.
 const SLACK_PERCENT: i64 = 5;
 const MIN_FULL_PERCENT: i64 = 90;
 /// Eviction samples keys, so it may meet a few hot ones.
 const MAX_LOST_HOT_KEYS: usize = HOT_KEYS / 10;
 /// What the kernel charges to a container for an idle connection.
 const SOCKET_BYTES: i64 = 4 << 10;
+/// What `maxmemory` covers of an idle connection.
+const CONNECTION_BYTES: i64 = 1536;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(25);
 /// A node's periodic work runs once in this time.
 const REST: Duration = Duration::from_millis(120);
@@ -27,6 +30,7 @@ const REST: Duration = Duration::from_millis(120);
 struct Memory {
     data_bytes: i64,
     cold_bytes: i64,
+    connections: i64,
     stated_limit: i64,
     /// The stated limit, as far as the container's use demands it. The checks give no credit for a lower one.
     limit: i64,
@@ -36,11 +40,12 @@ impl Memory {
     fn of(info: &Info, budget: Budget) -> Memory {
         let optional = |field| info.has(field).then(|| info.number(field));
         let data_bytes = info.number("used_memory") - info.number("mem_not_counted_for_evict");
-        let used_bytes = info.number("used_memory_rss") + info.number("connected_clients") * SOCKET_BYTES;
+        let connections = info.number("connected_clients");
+        let used_bytes = info.number("used_memory_rss") + connections * SOCKET_BYTES;
         let affordable_bytes = data_bytes + budget.container_bytes / 8 * 7 - used_bytes;
         let stated_limit = optional("effective_maxmemory").unwrap_or(budget.maxmemory);
         let limit = stated_limit.max(affordable_bytes).min(budget.maxmemory);
-        Memory { data_bytes, cold_bytes: optional("tier_values_bytes").unwrap_or(0), stated_limit, limit }
+        Memory { data_bytes, cold_bytes: optional("tier_values_bytes").unwrap_or(0), connections, stated_limit, limit }
     }
 }
 
@@ -48,6 +53,8 @@ pub(super) struct Audit<'a> {
     app: &'a Application<'a>,
     /// The limit at the last rest.
     limit: i64,
+    /// The number of clients at the last rest.
+    connections: i64,
     /// The most by which evictions exceed their allowance, over all intervals that end at the last rest.
     excess_bytes: i64,
     /// The highest resident memory of any node so far.
@@ -71,6 +78,7 @@ impl<'a> Audit<'a> {
         Audit {
             app,
             limit: app.budget.maxmemory,
+            connections: 0,
             excess_bytes: 0,
             peak_bytes: 0,
             evicted_bytes: 0,
@@ -89,7 +97,8 @@ impl<'a> Audit<'a> {
         let memory = self.rest();
         let lowest_limit = lowest_limit.min(memory.limit);
         let evicted = self.take_evicted();
-        self.check_conservation(&evicted, self.limit - lowest_limit);
+        let connection_bytes = (memory.connections - self.connections).max(0) * CONNECTION_BYTES;
+        self.check_conservation(&evicted, self.limit - lowest_limit + connection_bytes);
         // A new primary has not seen the reads, and may hold the same data in less memory.
         let is_same_primary = !nodes.primary_outages.any_after(earlier_outages);
         if is_same_primary && !evicted.is_empty() {
@@ -98,6 +107,7 @@ impl<'a> Audit<'a> {
         self.check_victims(&evicted, is_same_primary);
         self.check_bounds();
         self.limit = memory.limit;
+        self.connections = memory.connections;
     }
 
     pub(super) fn finish(mut self) {
@@ -172,11 +182,12 @@ impl<'a> Audit<'a> {
         evicted
     }
 
-    fn check_conservation(&mut self, evicted: &[Item], lowered_bytes: i64) {
+    /// `lost_room_bytes` is the room for items that a lower limit and new connections have taken.
+    fn check_conservation(&mut self, evicted: &[Item], lost_room_bytes: i64) {
         let written_bytes = std::mem::take(&mut self.app.stock().written_bytes);
         let evicted_bytes: i64 = evicted.iter().map(Item::bytes).sum();
         self.evicted_bytes += evicted_bytes;
-        self.excess_bytes = (self.excess_bytes + evicted_bytes - 2 * written_bytes - lowered_bytes).max(0);
+        self.excess_bytes = (self.excess_bytes + evicted_bytes - 2 * written_bytes - lost_room_bytes).max(0);
         let capacity_bytes = capacity_bytes(self.app.budget, self.app.nodes.plan.has_tier);
         if self.excess_bytes > capacity_bytes * SLACK_PERCENT / 100 {
             let [evicted, capacity, written, excess] =

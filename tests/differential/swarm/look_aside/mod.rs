@@ -3,7 +3,7 @@
 //!
 //! | check | rule |
 //! |---|---|
-//! | conservation | Over any interval, the bytes evicted are at most twice the bytes written, plus 5 % of the capacity and any lowering of the limit. |
+//! | conservation | Over any interval, the bytes evicted are at most twice the bytes written, plus 5 % of the capacity, any lowering of the limit, and the fixed size of new connections. |
 //! | fullness | At rest, a cache that has evicted is at least 90 % full. Its limit is below `maxmemory` only if the container is nearly full. |
 //! | service | Hot keys stay, no write gets OOM, and no client is closed. |
 //! | bounds | Resident memory stays within the container's limit on the primary, on a replica, and in a restart. |
