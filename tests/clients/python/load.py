@@ -159,9 +159,9 @@ def prepare_memtier(cell: Cell) -> Step:
     """Deletes the benchmark's keys in each round, and succeeds if it had written some again."""
     client = connect(cell.route)
     host, port = addresses(cell.route)[-1]
-    # --reconnect-on-error can crash it in cluster mode.
-    mode = "--cluster-mode -c 1" if cell.route == "cluster" else "--reconnect-on-error -c 4 --pipeline 4"
-    load = "-t 1 --rate-limiting 50 --test-time 3600 --ratio 1:1 --key-maximum 100"
+    mode = "--cluster-mode -c 1" if cell.route == "cluster" else "-c 4 --pipeline 4"
+    # Without --reconnect-on-error, it exits when any connection closes.
+    load = "--reconnect-on-error -t 1 --rate-limiting 50 --test-time 3600 --ratio 1:1 --key-maximum 100"
     subprocess.Popen(f"memtier_benchmark -s {host} -p {port} -a {PASSWORD} {mode} {load}".split(), stdout=sys.stderr)
     keys = [f"memtier-{number}" for number in range(1, 101)]
     if cell.route == "cluster":
