@@ -419,7 +419,7 @@ pub const MIN_CONNECTION_MS: u64 = 1000;
 
 /// How long a group's member waits for a closed client that receives none of its last replies.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a closed client may take to receive its last replies. Forwarding and a relay each allow as long again.
+/// How long a closed client may take to receive its last replies. Forwarding allows as long again.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A socket does not linger if its last reply has arrived, and left longer ago than this.
 pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;

@@ -582,7 +582,7 @@ fn groups() -> Table {
         .row(
             "time for a client's last replies after a change of role: without progress; with progress; before an exit",
             format!(
-                "{} s; {} s, and as long again if they are forwarded or relayed; until about a second after forwarding ends",
+                "{} s; {} s, and as long again if they are forwarded; until about a second after forwarding ends",
                 shard::LINGER_TIMEOUT.as_secs(),
                 shard::DRAIN_TIMEOUT.as_secs()
             ),
@@ -710,6 +710,12 @@ fn groups() -> Table {
             "primary port: relayed bytes that one side has not read",
             bytes(ports::RELAY_PAUSE_BYTES),
             "The other side is not read, so TCP holds it back.",
+        )
+        .row(
+            "primary port: time that a relayed client reads nothing, if the primary has closed it",
+            format!("{} s", ports::RELAY_STALL_SECONDS),
+            "The client is closed without the rest of its replies. If the primary's close waits behind unsent data, the \
+             member notices it only through `tcp-keepalive`, which can take a few minutes more.",
         )
         .row(
             "primary port: time for a relay to end when its member exits; when it leads to a removed member",

@@ -8,9 +8,9 @@ use std::time::Duration;
 use basalt::shard::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT, MIN_CONNECTION_MS, OUTPUT_PAUSE_BYTES};
 use socket2::SockRef;
 
-use crate::common::{WAIT_TIMEOUT, wait_until};
+use crate::common::{WAIT_TIMEOUT, is_test_build, skip, wait_until};
 use crate::group::operation::make_primary;
-use crate::group::primary_port::{port_of, start};
+use crate::group::primary_port::{port_of, start, with_ports};
 use crate::group::support::Group;
 
 /// Fits into the kernel's send buffer.
@@ -47,9 +47,13 @@ impl Reader {
         self
     }
 
+    fn read(&mut self, bytes: usize) {
+        _ = (&self.stream).take(bytes as u64).read_to_end(&mut self.received);
+    }
+
     /// Reads some bytes, and sends an empty line. That would reset a closed socket.
     fn step(&mut self, bytes: usize) {
-        _ = (&self.stream).take(bytes as u64).read_to_end(&mut self.received);
+        self.read(bytes);
         _ = self.stream.write_all(b"\r\n");
     }
 
@@ -94,19 +98,65 @@ fn a_hand_over_waits_for_slow_readers_only() {
 }
 
 #[test]
-fn a_relay_closes_a_stalled_client_that_the_primary_has_closed() {
-    let group = start(&[("group-timeout", "5000")]);
-    let primary = group.settle();
-    let mut reader = Reader::connect(&group, port_of(&group, (primary + 1) % 3), LARGE_BYTES).request(1);
-    // The buffers on the way fill, and the relay pauses.
-    thread::sleep(Duration::from_secs(1));
-    assert_eq!(group[primary].conn().ok(&format!("CLIENT KILL ADDR {}", reader.counter)).int(), 1);
-    // The primary's close waits behind unread data, unless input turns it into a reset.
-    for _ in 0..DRAIN_TIMEOUT.as_secs() {
-        reader.step(0);
-        thread::sleep(Duration::from_secs(1));
+fn a_relay_closes_only_a_stalled_client_that_the_primary_has_closed() {
+    const STALL: Duration = Duration::from_secs(4);
+    if !is_test_build() {
+        return skip("needs the test build to lower the limit");
     }
-    wait_until("the client is closed", || reader.stream.write_all(b"\r\n").is_err());
+    let mut group = with_ports(Group::prepare(3, &[("group-timeout", "5000")]));
+    for member in group.current() {
+        group[member].set_env("BASALT_SWARM", &format!("RELAY_STALL_SECONDS={}", STALL.as_secs()));
+    }
+    let group = group.started();
+    let primary = group.settle();
+    let relayed = port_of(&group, (primary + 1) % 3);
+    let [mut killed, mut late] = [(); 2].map(|()| Reader::connect(&group, relayed, LARGE_BYTES).request(1));
+    // The buffers on the way fill, and the relays pause.
+    thread::sleep(Duration::from_secs(1));
+    let mut slow = quitting_readers(&group, relayed);
+    assert_eq!(group[primary].conn().ok(&format!("CLIENT KILL ADDR {}", killed.counter)).int(), 1);
+
+    assert!(STEP * STEPS as u32 > 2 * STALL);
+    for _ in 0..STEPS {
+        // The primary's close waits behind unread data, unless input turns it into a reset.
+        killed.step(0);
+        slow.iter_mut().for_each(|reader| reader.read(SMALL_BYTES / STEPS));
+        thread::sleep(STEP);
+    }
+    assert_all_have_quit(slow, &group);
+    late.stream.write_all(b"QUIT\r\n").unwrap();
+    assert_all_have_quit(vec![late], &group);
+    wait_until("the stalled client is closed", || killed.stream.write_all(b"\r\n").is_err());
+}
+
+#[test]
+fn a_relay_keeps_the_replies_before_quit_for_a_late_reader() {
+    let group = start(&[("group-timeout", "5000")]);
+    let readers = quitting_readers(&group, port_of(&group, (group.settle() + 1) % 3));
+    thread::sleep(DRAIN_TIMEOUT + Duration::from_secs(2));
+    assert_all_have_quit(readers, &group);
+}
+
+/// Returns clients that have sent QUIT after a read. At some of their sizes, the reply fits into the buffers up to the
+/// relay, which thus receives the primary's close, but not into those after it.
+fn quitting_readers(group: &Group, port: u16) -> Vec<Reader> {
+    let sizes = (2 << 20..6 << 20).step_by(256 << 10);
+    let mut readers: Vec<Reader> = sizes.map(|bytes| Reader::connect(group, port, bytes)).collect();
+    for reader in &mut readers {
+        write!(reader.stream, "INCR {}\r\nGET {}\r\nQUIT\r\n", reader.counter, reader.value_bytes).unwrap();
+    }
+    readers
+}
+
+/// Checks that each reader gets the replies to one round and to QUIT.
+fn assert_all_have_quit(mut readers: Vec<Reader>, group: &Group) {
+    for reader in &mut readers {
+        reader.read(usize::MAX);
+        let (bytes, value_bytes) = (reader.received.len(), reader.value_bytes);
+        assert!(reader.received.ends_with(b"x\r\n+OK\r\n"), "{bytes} bytes have arrived for a value of {value_bytes}");
+        reader.received.truncate(bytes - b"+OK\r\n".len());
+    }
+    assert!(readers.into_iter().all(|reader| reader.gets_all_replies(group)));
 }
 
 #[test]

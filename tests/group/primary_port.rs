@@ -13,7 +13,7 @@ pub(super) fn port_of(group: &Group, member: usize) -> u16 {
     group[member].spare_port + 1
 }
 
-fn with_ports(mut group: Group) -> Group {
+pub(super) fn with_ports(mut group: Group) -> Group {
     for member in group.current() {
         let port = port_of(&group, member).to_string();
         group[member].configure("group-primary-port", &port);

@@ -6,6 +6,8 @@
 //! - Whatever the primary has sent is delivered, even if the client is still sending.
 //! - This member ends a relay by ending the primary's input. The primary then sends its last replies and empties the
 //!   client's cache, which a relay cannot do within TLS. Only a deadline cuts a relay off.
+//! - After the primary has closed, the client may read the rest at any pace, unless it stalls for
+//!   [`RELAY_STALL_SECONDS`].
 
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -13,12 +15,13 @@ use std::time::{Duration, Instant};
 use slab::Slab;
 
 use crate::base::shrinking::{Map, Shrink};
+use crate::base::swarm::threshold;
 use crate::net::tls;
-use crate::ports::limits::{FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, REMOVAL_GRACE};
+use crate::ports::limits::{FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES, RELAY_STALL_SECONDS, REMOVAL_GRACE};
 use crate::ports::{Env, PortIo};
 use crate::resp::Out;
 use crate::runtime::{DeliveryProgress, Event, SocketId, detect_hang_ups, is_delivered};
-use crate::shard::limits::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT_MS, LINGER_TIMEOUT};
+use crate::shard::limits::{HANDSHAKE_TIMEOUT_MS, LINGER_TIMEOUT};
 
 /// One of a relay's connections.
 struct Side {
@@ -103,8 +106,22 @@ impl Relay {
         }
     }
 
+    /// Returns whether the client has stopped reading, and the primary has closed.
+    fn is_abandoned(&mut self, io: &mut PortIo) -> bool {
+        let timeout = Duration::from_secs(threshold!(RELAY_STALL_SECONDS) as u64);
+        if !io.is_sending(self.client.socket) || self.progress.stalled_for(io.fd(self.client.socket)) < timeout {
+            return false;
+        }
+        // No event reports the close of a side that is not being read.
+        let primary_fd = self.primary.as_ref().and_then(|primary| io.fd(primary.socket));
+        primary_fd.is_none_or(|fd| detect_hang_ups(&[fd]) == [true])
+    }
+
     /// Returns whether the relay's time is over. Otherwise asks for the next sweep that it needs.
     fn has_expired(&mut self, io: &mut PortIo, env: &mut Env) -> bool {
+        if self.is_abandoned(io) {
+            return true;
+        }
         if self.lingers_until.is_some_and(|until| env.now >= until)
             && !self.client.has_received_all(io)
             && self.progress.stalled_for(io.fd(self.client.socket)) < LINGER_TIMEOUT
@@ -167,6 +184,10 @@ impl Relays {
             (Event::Received { data, .. }, Some(primary)) if !primary.is_shut && !relay.is_ending => {
                 primary.unsent.extend_from_slice(data)
             }
+            // A refilled send queue can have its earlier length.
+            (Event::Sent { .. } | Event::SentPart { .. }, _) if is_client => {
+                relay.progress = DeliveryProgress::default()
+            }
             (Event::Ended { error: None, .. }, _) if is_client => relay.client.has_input_ended = true,
             (Event::Ended { .. } | Event::SendFailed { .. } | Event::Connected { error: Some(_), .. }, _)
                 if is_client =>
@@ -175,7 +196,6 @@ impl Relays {
             }
             (Event::Ended { .. }, _) => {
                 relay.primary = None;
-                relay.end_within(env, DRAIN_TIMEOUT);
                 self.keys.remove(&socket);
                 io.close(socket);
             }
@@ -222,20 +242,9 @@ impl Relays {
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
-        self.notice_unread_closes(io, env);
         let expired = self.relays.iter_mut().filter_map(|(key, relay)| relay.has_expired(io, env).then_some(key));
         for key in expired.collect::<Vec<_>>() {
             self.close(io, key);
-        }
-    }
-
-    /// Starts the deadline of each paused relay whose primary has closed. No event reports that while it is not read.
-    fn notice_unread_closes(&mut self, io: &mut PortIo, env: &mut Env) {
-        let paused = self.relays.iter_mut().filter(|(_, relay)| relay.client.unsent.len() >= RELAY_PAUSE_BYTES);
-        let (fds, relays): (Vec<_>, Vec<_>) =
-            paused.filter_map(|(_, relay)| Some((io.fd(relay.primary.as_ref()?.socket)?, relay))).unzip();
-        for (relay, _) in relays.into_iter().zip(detect_hang_ups(&fds)).filter(|(_, has_hung_up)| *has_hung_up) {
-            relay.end_within(env, DRAIN_TIMEOUT);
         }
     }
 }

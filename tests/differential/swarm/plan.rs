@@ -69,6 +69,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("PARCEL_BYTES", 200),
     ("PIECE_BYTES", 100),
     ("RECEIVE_BYTES", 2000),
+    ("RELAY_STALL_SECONDS", 60),
     ("REUSED_BUNDLE_BYTES", 16),
     ("RUN_COMMANDS", 1),
     ("SCRIPT_FETCHES", 1),
