@@ -21,9 +21,13 @@ class Limit:
     ends_with_timeouts: bool = True
     # The shortest outage that this cause gives. A finding with a shorter one has another cause.
     min_outage_seconds: float = 0.0
+    # The earliest time after the event at which this cause gives its error.
+    min_delay_seconds: float = 0.0
 
-    def covers(self, cell: Cell, event: str, finding: str) -> bool:
-        if (cell.has_timeouts and self.ends_with_timeouts) or cell.outage < self.min_outage_seconds:
+    def covers(self, cell: Cell, event: str, finding: str, delay_seconds: float) -> bool:
+        if cell.has_timeouts and self.ends_with_timeouts:
+            return False
+        if cell.outage < self.min_outage_seconds or delay_seconds < self.min_delay_seconds:
             return False
         return all(map(re.fullmatch, (self.cells, self.events, self.finding), (cell.name, event, finding)))
 
@@ -98,6 +102,8 @@ LIMITS = {
         remedy="Set a long group-forwarding-time.",
         finding="RedisResponseTimeoutException: .*",
         ends_with_timeouts=False,
+        # The default of group-forwarding-time.
+        min_delay_seconds=7.0,
     ),
     "redisson-closed-lock": Limit(
         "redisson/sentinel/lock",

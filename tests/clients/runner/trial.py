@@ -71,11 +71,12 @@ class Trial:
         scene = Scene(self.servers, self.feeder, self.hurry)
         try:
             self.start_clients()
+            moment = time.monotonic()
             for moment in self.event.cause(scene):
                 self.watch(moment)
             self.programs.stop()
             scene.repair()
-            return [finding for cell in self.cells for finding in (*self.observations(cell), *self.audit(cell))]
+            return [finding for cell in self.cells for finding in (*self.observations(cell, moment), *self.audit(cell))]
         finally:
             self.programs.stop()
             self.feeder.is_over.set()
@@ -117,13 +118,14 @@ class Trial:
             cell.outage = max(cell.outage, cell.longest_outage(since, now))
             cell.has_recovered = cell.works(now)
 
-    def observations(self, cell: Cell) -> Iterator[Finding]:
+    def observations(self, cell: Cell, since: float) -> Iterator[Finding]:
         if not cell.has_started:
             yield Finding(cell, Kind.UNSTARTED, "never worked")
         elif cell.outage > self.event.limit_seconds:
             yield Finding(cell, Kind.OUTAGE, "recovered late" if cell.has_recovered else "did not recover")
         for text, count in Counter(text for _, text in cell.errors).items():
-            yield Finding(cell, Kind.ERROR, text, count)
+            first = next(moment for moment, other in cell.errors if other == text)
+            yield Finding(cell, Kind.ERROR, text, count, max(first - since, 0.0))
 
     def audit(self, cell: Cell) -> Iterator[Finding]:
         """Compares what the cell has reported with what the servers have."""

@@ -26,6 +26,8 @@ class Finding:
     kind: Kind
     text: str
     count: int = 1
+    # The time from the event's last step until the first such error, or 0.
+    delay_seconds: float = 0.0
 
     def verdict(self, event: str) -> str:
         """Returns `MISS`, `known:` with the name of a client's limit, or `seen` if the goals allow the finding."""
@@ -34,7 +36,7 @@ class Finding:
         is_allowed = re.match(EVENTS[event].allowed_errors, f"{self.cell.name}: {self.text}")
         if self.kind is Kind.REMARK or (self.kind is Kind.ERROR and is_allowed):
             return "seen"
-        names = (name for name, limit in LIMITS.items() if limit.covers(self.cell, event, self.text))
+        names = (name for name, limit in LIMITS.items() if limit.covers(self.cell, event, self.text, self.delay_seconds))
         return next((f"known:{name}" for name in names), "MISS")
 
 
