@@ -45,7 +45,7 @@ pub(super) const MAX_GREETING_REPLY_BYTES: usize = 4 << 10;
 /// The bytes queued for one side of a relay at which the other side is not read. As many again may be in flight.
 pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 /// How long a client may read nothing before the primary's close ends its relay. Without a relay, Linux would keep the
-/// rest of a closed socket's output for about six minutes.
+/// rest of a closed socket's output for five to six minutes.
 pub const RELAY_STALL_SECONDS: usize = 600;
 /// How long relays stay open after their primary has stopped serving, so that its last replies arrive.
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);

@@ -712,10 +712,11 @@ fn groups() -> Table {
             "The other side is not read, so TCP holds it back.",
         )
         .row(
-            "primary port: time that a relayed client reads nothing, if the primary has closed it",
-            format!("{} s", ports::RELAY_STALL_SECONDS),
-            "The client is closed without the rest of its replies. If the primary's close waits behind unsent data, the \
-             member notices it only through `tcp-keepalive`, which can take a few minutes more.",
+            "primary port: time that a relayed client receives nothing, if the primary has closed it; that time once the \
+             kernel has all its replies",
+            format!("{} s; {} s", ports::RELAY_STALL_SECONDS, shard::LINGER_TIMEOUT.as_secs()),
+            "The client is closed. The kernel still delivers its part, unless the client sends more. If the primary's \
+             close waits behind unsent data, the member notices it only through `tcp-keepalive`.",
         )
         .row(
             "primary port: time for a relay to end when its member exits; when it leads to a removed member",

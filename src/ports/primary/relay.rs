@@ -6,8 +6,8 @@
 //! - Whatever the primary has sent is delivered, even if the client is still sending.
 //! - This member ends a relay by ending the primary's input. The primary then sends its last replies and empties the
 //!   client's cache, which a relay cannot do within TLS. Only a deadline cuts a relay off.
-//! - After the primary has closed, the client may read the rest at any pace, unless it stalls for
-//!   [`RELAY_STALL_SECONDS`].
+//! - The primary's close starts no deadline. A client is then closed if it has received nothing for
+//!   [`RELAY_STALL_SECONDS`], or for [`LINGER_TIMEOUT`] once the kernel has the rest.
 
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
