@@ -255,7 +255,7 @@ def quorum(run: Run) -> list[Row]:
 
 def large_values(run: Run) -> list[Row]:
     """SET of 16 KB to 6 MB, also into a full cache"""
-    bench = run.beside_peers(5)
+    bench = run.beside_peers()
     # These rounds have a size instead of a length.
     run.settings.pop()
     return list(everyday.large_values(bench, run.amount("MiB per round", 384, 128) << 20))
