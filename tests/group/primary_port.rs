@@ -226,21 +226,6 @@ fn forwarding_ends_between_two_transactions() {
     });
 }
 
-/// Releases before 0.5.0 end their relays just after a hand-over, with the replies that are on their way.
-#[test]
-fn a_client_that_an_earlier_release_relays_is_not_forwarded() {
-    let group = start(&[("group-timeout", "5000")]);
-    let old = group.settle();
-    let mut relayed = group[old].conn();
-    let name = info_field(&mut relayed, "group_name").unwrap();
-    relayed.ok(&format!("REPLCONF group-client {name} from 127.0.0.1:1"));
-    relayed.ok("INCR n");
-    make_primary(&group, (old + 1) % 3);
-    _ = relayed.send(&["INCR", "n"]);
-    assert!(relayed.closed());
-    assert_eq!(through(&group, old).ok("GET n").text(), "1");
-}
-
 #[test]
 fn a_link_carries_a_script_once_and_the_next_link_has_it_too() {
     let group = start(&[("group-timeout", "5000"), ("group-forwarding-time", "3600000")]);

@@ -1,9 +1,10 @@
 //! Checks that a group resumes from the files of released members, and that released and new members share a group.
 
 use std::fs;
+use std::time::Duration;
 
 use crate::common::node::Info;
-use crate::common::{Conn, Launch, Server, free_port, wait_until};
+use crate::common::{Conn, Launch, Server, free_port, info_field, wait_until};
 use crate::replication::support::wait_synced_to;
 use crate::upgrade::{released, sample};
 
@@ -79,6 +80,16 @@ fn await_primary(ports: &[u16], voters: i64) -> usize {
     primary.unwrap()
 }
 
+fn make_primary(ports: &[u16; 3], member: usize) {
+    wait_until("the member has taken over", || {
+        let primary = await_primary(ports, 3);
+        if primary != member {
+            accepts(ports[primary], &["FAILOVER", "TO", "127.0.0.1", &ports[member].to_string()]);
+        }
+        primary == member
+    });
+}
+
 /// Upgrades one member at a time. In each mix, every member takes over once, and a killed primary is replaced.
 #[test]
 #[ignore = "needs the released binary: run tests/upgrade/released.sh"]
@@ -100,13 +111,7 @@ fn a_group_is_shared_with_released_members() {
     for upgraded in 0..3 {
         // The member to be upgraded is the last to take over.
         for target in [1, 2, 3].map(|step| (upgraded + step) % 3) {
-            wait_until("the member has taken over", || {
-                let primary = await_primary(&ports, 3);
-                if primary != target {
-                    accepts(ports[primary], &["FAILOVER", "TO", "127.0.0.1", &ports[target].to_string()]);
-                }
-                primary == target
-            });
+            make_primary(&ports, target);
             if target < upgraded {
                 let verdicts = format!("{:?}", members[target].conn().ok("GROUP VERIFY"));
                 assert!(verdicts.contains("equal") && !verdicts.contains("different"), "{verdicts}");
@@ -120,4 +125,55 @@ fn a_group_is_shared_with_released_members() {
         members[upgraded] = start(Launch::basalt(), upgraded);
     }
     write(&members[await_primary(&ports, 3)]);
+}
+
+/// Two upgraded members hand over, while the third relays a client.
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
+    const PIPELINE: i64 = 100;
+    let ports = [free_port(), free_port(), free_port()];
+    let primary_ports = ports.map(|port| port + 1);
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
+    let config = |port| format!("group cache {addresses}\ngroup-sentinel-port 0\ngroup-primary-port {port}\nsave ''\n");
+    let folders = primary_ports.map(|port| Launch::basalt().config("node.conf", &config(port)).shared_dir());
+    let start = |launch: Launch, number: usize| {
+        launch.port(ports[number]).again(&folders[number], &folders[number].path().join("node.conf")).start()
+    };
+    let mut members = [start(Launch::basalt(), 0), start(Launch::basalt(), 1), start(released(), 2)];
+    make_primary(&ports, 0);
+    members[0].conn().ok("CONFIG SET group-forwarding-time 100");
+    let mut relayed = Conn::open(primary_ports[2]);
+    assert!(!relayed.argv(&["SET", "large", &"x".repeat(20_000)]).is_error());
+    if info_field(&mut members[2].conn(), "basalt_version").unwrap() != "0.5.0" {
+        // Such a release ends its relays at a hand-over, so no later command may run.
+        members[0].conn().ok("CONFIG SET group-forwarding-time 7000");
+        members[0].conn().ok(&format!("FAILOVER TO 127.0.0.1 {}", ports[1]));
+        let mut answered = 0;
+        while relayed.send(&["INCR", "n"]).and_then(|()| relayed.read()).is_ok() {
+            answered += 1;
+        }
+        assert_eq!(await_primary(&ports, 3), 1);
+        return assert_eq!(members[1].conn().ok("INCRBY n 0").int(), answered);
+    }
+
+    // The client is always two seconds behind, and keeps sending.
+    let mut direct = Conn::open(primary_ports[0]);
+    direct.ok("PING");
+    let pair = b"INCR n\r\nGET large\r\n";
+    relayed.send_raw(&pair.repeat(PIPELINE as usize)).unwrap();
+    make_primary(&ports, 1);
+    for count in 1..=3 * PIPELINE {
+        assert_eq!(relayed.read().unwrap().int(), count);
+        assert_eq!(relayed.read().unwrap().bytes().len(), 20_000);
+        std::thread::sleep(Duration::from_millis(20));
+        relayed.send_raw(pair).unwrap();
+    }
+
+    // Forwarding ends after the last upgrade.
+    direct.ok("INCR other");
+    drop(relayed);
+    members[2].stop();
+    members[2] = start(Launch::basalt(), 2);
+    assert!(direct.closed());
 }

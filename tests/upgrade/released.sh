@@ -42,7 +42,7 @@ for commit; do
     case $commit in
     # The first release has no groups.
     "$first"*)
-        run_suite --skip a_group_is_shared --skip rolling --skip catalog::
+        run_suite --skip a_group_is_shared --skip primary_port --skip rolling --skip catalog::
         continue
         ;;
     # The second release has neither shared users nor clusters of groups.

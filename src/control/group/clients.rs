@@ -6,13 +6,15 @@ use crate::base::clock;
 use crate::config::Config;
 use crate::control::{Env, order_all};
 use crate::group::Orders;
-use crate::observe::group::{GroupStatus, MemberStatus};
+use crate::observe::group::{GroupStatus, MemberStatus, Release};
 use crate::shard::limits::EXIT_FORWARDING_MS;
 use crate::shard::orders::Order;
 use crate::shard::{MemberView, PrimaryView, ShardIo, Window};
 
 /// How long an exit waits for the replies to the last forwarded commands.
 const LAST_REPLIES_MS: u64 = 200;
+/// A time that never comes, and leaves room for sums.
+const NEVER_MS: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(super) struct ClientFeed {
@@ -22,6 +24,8 @@ pub(super) struct ClientFeed {
     has_handed_over: bool,
     /// When this member began to shut down.
     exit_ms: Option<u64>,
+    /// Since when no member has an earlier release.
+    upgraded_ms: Option<u64>,
 }
 
 impl ClientFeed {
@@ -35,21 +39,24 @@ impl ClientFeed {
     ) {
         let now_ms = clock::steady_ms();
         self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
+        let is_upgraded = status.members.iter().all(|member| member.release == Release::Current);
+        self.upgraded_ms = is_upgraded.then(|| self.upgraded_ms.unwrap_or(now_ms));
         let mut window = self.published.window;
         let has_just_handed_over =
             !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
         if has_just_handed_over {
-            window = Window { began_ms: now_ms, end_ms: now_ms + config.group_forwarding_time };
+            window = Window { began_ms: now_ms, end_ms: NEVER_MS };
         }
-        let max_ms = if is_exiting {
-            EXIT_FORWARDING_MS.min(config.group_forwarding_time)
+        let end_ms = if is_exiting {
+            window.began_ms + EXIT_FORWARDING_MS.min(config.group_forwarding_time)
         } else if now_ms >= window.short().end_ms && !status.gateways.contains(&status.address) {
             // The member has been removed, or a primary has failed.
             0
         } else {
-            config.group_forwarding_time
+            // A close would lose replies in the relay of an earlier release, so the time counts from the last upgrade.
+            self.upgraded_ms.map_or(NEVER_MS, |ms| ms.max(window.began_ms) + config.group_forwarding_time)
         };
-        window.end_ms = window.end_ms.min(now_ms.max(window.began_ms + max_ms));
+        window.end_ms = window.end_ms.min(now_ms.max(end_ms));
         let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
         let own = status.members.iter().find(|member| member.address == status.address);
         let view = PrimaryView {
@@ -76,6 +83,7 @@ impl ClientFeed {
             address: member.address.clone(),
             is_up: member.is_up,
             exit_ms: member.is_exiting.then(|| known_ms().unwrap_or(now_ms)),
+            release: member.release,
         }
     }
 

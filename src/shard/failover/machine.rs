@@ -27,6 +27,7 @@
 
 use super::places::Place;
 use super::view::{PrimaryView, Window};
+use crate::observe::group::Release;
 use crate::resp::Proto;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::upstream::{Path, Purpose, Stage, Upstream};
@@ -334,13 +335,19 @@ impl Situation<'_> {
 
     /// Returns the time in which a client's commands are forwarded.
     fn window_of(&self, client: &Client) -> Window {
-        if is_relayed_by_earlier_release(client) {
+        if self.may_lose_relay(client) {
             Window::default()
         } else if self.is_fully_forwarded(client) {
             self.view.window
         } else {
             self.view.window.short()
         }
+    }
+
+    /// Whether the client's relay may end just after a hand-over, and lose the reply to a forwarded command.
+    fn may_lose_relay(&self, client: &Client) -> bool {
+        client.identity.path == Path::RelayedByEarlierRelease
+            && self.view.members.iter().any(|member| member.release == Release::Before0_5)
     }
 
     fn wants_primary(&self, client: &Client) -> bool {
@@ -415,11 +422,6 @@ pub(super) fn has_portable_tracking(client: &Client) -> bool {
         && client.tracking.as_ref().is_some_and(|it| it.redirect.is_none() && it.mode != Mode::Broadcast)
 }
 
-/// Such a member may end its relay just after a hand-over, and lose the reply to a forwarded command.
-fn is_relayed_by_earlier_release(client: &Client) -> bool {
-    client.identity.path == Path::RelayedByEarlierRelease
-}
-
 fn is_between_commands(Connection { input, client }: &Connection) -> bool {
     input.is_empty() && !client.paused_by.any() && !is_owed_reply(client)
 }
@@ -434,6 +436,7 @@ mod tests {
     use crate::config::Config;
     use crate::session::client::{Input, tests::client};
     use crate::session::upstream::Link;
+    use crate::shard::MemberView;
 
     const PRIMARY_PORT: u16 = 6380;
 
@@ -490,6 +493,20 @@ mod tests {
         view.window.end_ms = view.window.began_ms;
         connection.client.identity.lib_name = "node-redis".into();
         assert_eq!(advance_after(&view, FORWARDING_GRACE_MS / 2, &mut connection), Advance::OpenLink);
+    }
+
+    #[test]
+    fn a_client_is_not_forwarded_if_its_relay_may_end_at_the_hand_over() {
+        for (path, release, expected) in [
+            (Path::RelayedByEarlierRelease, Release::Before0_5, Advance::Close),
+            (Path::RelayedByEarlierRelease, Release::V0_5, Advance::OpenLink),
+            (Path::Direct, Release::Before0_5, Advance::OpenLink),
+        ] {
+            let (mut view, mut connection) = after_hand_over(PRIMARY_PORT);
+            view.members.push(MemberView { release, ..Default::default() });
+            connection.client.identity.path = path;
+            assert_eq!(advance_after(&view, 1, &mut connection), expected, "{path:?} {release:?}");
+        }
     }
 
     #[test]

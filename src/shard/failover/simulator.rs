@@ -173,7 +173,7 @@ impl World<'_> {
         let is_gateway = |at: &usize| appointed.is_some() && (self.is_planned || appointed == Some(*at));
         let gateways = (0..MEMBERS).filter(is_up).filter(is_gateway).map(|at| at.to_string()).collect();
         let describe =
-            |at| MemberView { id: id_of(at).get(), address: at.to_string(), is_up: is_up(&at), exit_ms: None };
+            |at| MemberView { id: id_of(at).get(), address: at.to_string(), is_up: is_up(&at), ..Default::default() };
         let members = (0..MEMBERS).map(describe).collect();
         let view = &mut self.members[member].view;
         if view.primary != primary {

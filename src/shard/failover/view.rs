@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use crate::observe::group::Release;
 use crate::shard::limits::{FORWARDING_GRACE_MS, FORWARDING_MS};
 
 /// The time after this member's last hand-over in which it forwards.
@@ -31,6 +32,7 @@ pub(crate) struct MemberView {
     pub is_up: bool,
     /// Since when the member is known to be shutting down.
     pub exit_ms: Option<u64>,
+    pub release: Release,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
