@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::check::{Denial, Reason};
 use super::limits::{GROUPED_ENTRIES, GROUPED_WITHIN_US};
 use crate::base::clock;
+use crate::base::sort::IndirectSort;
 use crate::resp::Writer;
 
 /// The context in which the denied command ran.
@@ -80,7 +81,7 @@ impl Log {
         for (index, log) in logs.into_iter().enumerate() {
             entries.extend(log.entries.into_iter().rev().map(|entry| Entry { source: Some(index), ..entry }));
         }
-        entries.sort_by_key(|entry| entry.updated.steady_us);
+        entries.indirect_sort_by_key(|entry| entry.updated.steady_us);
         entries.into_iter().for_each(|entry| self.add(entry));
         self.entries.iter_mut().for_each(|entry| entry.source = None);
     }

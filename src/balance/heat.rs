@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use super::{Decision, MIN_LOAD_AGE_PER_MOVE_TIME, REGRET_MS, Sample, estimate_move_ms};
+use crate::base::sort::IndirectSort;
 use crate::slots::{SLOTS, SlotMap};
 
 /// The number of sampled commands per active shard that completes a batch.
@@ -220,7 +221,7 @@ impl Profile {
         let mut before = 0.0;
         let each = self.0.iter().map(|&(slot, sum)| (slot, sum - std::mem::replace(&mut before, sum)));
         let mut hot: Vec<_> = each.filter(|(_, micros)| *micros > fair).collect();
-        hot.sort_by(|a, b| b.1.total_cmp(&a.1));
+        hot.indirect_sort_by(|a, b| b.1.total_cmp(&a.1));
         hot.into_iter().take(active - 1).map(|(slot, _)| slot).collect()
     }
 
@@ -231,7 +232,7 @@ impl Profile {
         let pin =
             |&(slot, shard): &(u16, usize)| Pin { slot, shard: shard % active, share: self.share(&(slot..slot + 1)) };
         let mut pins: Vec<Pin> = large.iter().map(pin).collect();
-        pins.sort_by(|a, b| b.share.total_cmp(&a.share));
+        pins.indirect_sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
         // Skip slots without samples. Their share of the command time is at most `1 / SLOTS`.
         for Pin { shard, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {

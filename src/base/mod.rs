@@ -1,6 +1,6 @@
 //! Low-level utilities for all other modules: the clock, random numbers, secrets, the allocators and their accounting,
-//! prefetching, synchronisation, the host's limits on memory, optional file operations, system calls, the
-//! wrapping of terminal output, and test hooks.
+//! prefetching, synchronisation, the host's limits on memory, optional file operations, system calls, an indirect
+//! sort, the wrapping of terminal output, and test hooks.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
@@ -28,6 +28,7 @@ pub(crate) mod shrinking;
 pub(crate) mod simd;
 #[expect(unsafe_code)]
 pub(crate) mod slab;
+pub(crate) mod sort;
 pub(crate) mod stack_text;
 pub(crate) mod swarm;
 pub(crate) mod sync;

@@ -18,6 +18,7 @@ use super::position::Position;
 use super::primary::{Stage, Tenure};
 use super::record::{Appointment, Member, MemberId, Record, Standing};
 use super::{Group, Rule, Trouble};
+use crate::base::sort::IndirectSort;
 
 /// How long a hand-over may take, unless FAILOVER says otherwise.
 pub const HAND_OVER_MS: u64 = 5000;
@@ -89,7 +90,7 @@ impl Group {
             .filter(|beacon| Some(beacon.id) != primary && to.map_or(beacon.priority > 0, |to| to == beacon.id))
             .filter(|beacon| follows(beacon) && self.has_support(record, beacon, |_| true))
             .collect();
-        beacons.sort_by_key(|beacon| (!beacon.is_caught_up, beacon.priority));
+        beacons.indirect_sort_by_key(|beacon| (!beacon.is_caught_up, beacon.priority));
         beacons
     }
 

@@ -8,6 +8,7 @@ use super::info_text;
 use super::memory::MemoryInfo;
 use super::replication::Status;
 use super::stats::ShardStats;
+use crate::base::sort::IndirectSort;
 use crate::commands::identity::Mode;
 use crate::keyspace::miss_ratio::Estimate;
 use crate::net::tls::Certificates;
@@ -250,7 +251,7 @@ pub(crate) fn merge_databases(per_shard: impl IntoIterator<Item = Vec<DbInfo>>) 
             }
         }
     }
-    merged.sort_by_key(|info| info.db);
+    merged.indirect_sort_by_key(|info| info.db);
     merged
 }
 

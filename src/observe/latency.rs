@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use super::histogram::Histogram;
 use super::latency_report::graph;
 use super::stats::CommandStats;
+use crate::base::sort::IndirectSort;
 use crate::commands::Error;
 use crate::resp::Writer;
 
@@ -61,7 +62,7 @@ impl Event {
 
     fn merge(&mut self, other: &Event) {
         let mut all: Vec<Sample> = self.samples.drain(..).chain(other.samples()).collect();
-        all.sort_by_key(|sample| sample.unix_time_seconds);
+        all.indirect_sort_by_key(|sample| sample.unix_time_seconds);
         all.into_iter().for_each(|sample| self.add(sample));
         self.max_ms = self.max_ms.max(other.max_ms);
     }

@@ -19,6 +19,7 @@ use glommio::{CpuLocation, CpuSet};
 use tracing::warn;
 
 use super::Cpus;
+use crate::base::sort::IndirectSort;
 
 /// With fewer CPUs, the control executor is not pinned.
 const MIN_CPUS_FOR_CONTROL_CPU: usize = 4;
@@ -50,7 +51,7 @@ impl CpuOrder {
         let on_first_node = cores.iter().take_while(|core| core[0].numa_node == cores[0][0].numa_node).count();
         let control_core = (cores.len() >= MIN_CORES_FOR_CONTROL_CORE).then(|| cores.remove(on_first_node - 1));
         let mut threads: Vec<_> = cores.into_iter().flat_map(|core| core.into_iter().enumerate()).collect();
-        threads.sort_by_key(|(rank_in_core, _)| *rank_in_core);
+        threads.indirect_sort_by_key(|(rank_in_core, _)| *rank_in_core);
         let order = threads.into_iter().map(|(_, at)| at).chain(control_core.unwrap_or_default());
         Ok(CpuOrder(order.map(|at| at.cpu).collect()))
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{SLOT_BITS, SLOTS, SlotSet, slot_of};
+use crate::base::sort::IndirectSort;
 
 /// Log2 of the number of slots that share one entry of the lookup table.
 const GROUP_BITS: u32 = 7;
@@ -69,7 +70,7 @@ impl SlotMap {
     pub fn with_pins(&self, pins: impl IntoIterator<Item = (u16, usize)>) -> SlotMap {
         let mut pins: Vec<_> = pins.into_iter().chain(self.layout.pins.iter().copied()).collect();
         assert!(pins.iter().all(|(slot, shard)| *slot < SLOTS && *shard < self.shards));
-        pins.sort_by_key(|(slot, _)| *slot);
+        pins.indirect_sort_by_key(|(slot, _)| *slot);
         pins.dedup_by_key(|(slot, _)| *slot);
         SlotMap::new(self.layout.ends.clone(), pins)
     }

@@ -7,6 +7,7 @@ use super::patient::Patient;
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, at, is_final, refusal, retry};
 use crate::admin::cluster_nodes;
 use crate::admin::group_cluster::View;
+use crate::base::sort::IndirectSort;
 use crate::group::EpochId;
 use crate::rdb::{Dialect, Recipient};
 use crate::slots::Ranges;
@@ -195,7 +196,7 @@ impl Deployment {
             return Err(io::Error::other(format!("{} is not a primary now", former.options.address())));
         }
         nodes.extend((!contact.is_replica || !contact.slots.is_empty()).then_some(contact));
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.indirect_sort_by(|a, b| a.name.cmp(&b.name));
         if nodes.iter().map(|node| node.slots.len()).sum::<usize>() > slots_of(&nodes).len() {
             return Err(io::Error::other("two primaries claim the same slots"));
         }

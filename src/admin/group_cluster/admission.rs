@@ -7,6 +7,7 @@ use super::plan::Layout;
 use super::view::View;
 use crate::admin::client::{Address, accepted, is_final, refusal};
 use crate::admin::users;
+use crate::base::sort::IndirectSort;
 use crate::base::terminal;
 use crate::cluster::groups::MAX_GROUPS;
 
@@ -21,7 +22,7 @@ pub(super) fn listed_groups(
 ) -> io::Result<Vec<View>> {
     let mut views: Vec<_> = addresses.iter().map(|address| nodes.view(&address.with_brackets())).collect();
     // A node of another kind is reported at once, even if it keeps an earlier node's group from forming.
-    views.sort_by_key(|view| !view.as_ref().is_err_and(is_final));
+    views.indirect_sort_by_key(|view| !view.as_ref().is_err_and(is_final));
     let views = views.into_iter().collect::<io::Result<Vec<View>>>()?;
     let mut groups: Vec<View> = Vec::new();
     for (index, view) in views.iter().enumerate() {

@@ -9,6 +9,8 @@
 
 use std::cmp::Reverse;
 
+use crate::base::sort::IndirectSort;
+
 /// Slots move only if a group is further than this from the mean.
 const TRIGGER_PERCENT: u64 = 5;
 /// A division counts as even if no group is further than this from the mean.
@@ -126,7 +128,7 @@ impl<'a> Division<'a> {
     /// Returns the bytes up to which the small slots can fill all groups, if the `large` ones stay.
     fn common_level(&self, large: &[Vec<usize>]) -> u64 {
         let mut fixed: Vec<u64> = large.iter().map(|slots| self.sum(slots)).collect();
-        fixed.sort_by_key(|bytes| Reverse(*bytes));
+        fixed.indirect_sort_by_key(|bytes| Reverse(*bytes));
         let mut rest: u64 = self.loads.iter().sum();
         let mut sharers = fixed.len() as u64;
         for bytes in fixed {
@@ -150,7 +152,7 @@ impl<'a> Division<'a> {
     /// Returns the groups, the emptiest first.
     fn by_load(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.loads.len()).collect();
-        order.sort_by_key(|group| self.loads[*group]);
+        order.indirect_sort_by_key(|group| self.loads[*group]);
         order
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::memory::Weights;
 use super::view::{INFO_COMMAND, Row, View};
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, items, refusal};
+use crate::base::sort::IndirectSort;
 use crate::cluster::groups::{REQUEST_TIMEOUT_MS, UNCONFIRMED};
 use crate::resp::reply::Reply;
 use crate::slots::{Ranges, SLOTS};
@@ -57,7 +58,7 @@ impl Nodes {
     }
 
     fn find_primary(&mut self, name: &str, mut members: Vec<&String>) -> io::Result<View> {
-        members.sort_by_key(|address| self.primaries.get(name) != Some(address));
+        members.indirect_sort_by_key(|address| self.primaries.get(name) != Some(address));
         let mut reason = String::new();
         for address in members {
             let view = self.view(address).and_then(|view| match &*view.primary {

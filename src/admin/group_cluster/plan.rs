@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::level::Division;
 use super::memory::Weights;
 use super::view::View;
+use crate::base::sort::IndirectSort;
 use crate::cluster::groups::MAX_RANGES;
 use crate::slots::{Ranges, SLOTS};
 
@@ -101,7 +102,7 @@ impl Layout {
         for ((from, to), slots) in pieces {
             self.apply(&mut moves, Move { from, to, slots, keeps_keys: false });
         }
-        moves.sort_by_key(|it| loads[it.to]);
+        moves.indirect_sort_by_key(|it| loads[it.to]);
         moves
     }
 
@@ -169,7 +170,7 @@ impl Layout {
     /// Ties are broken in this order, so that a plan does not depend on the node that the operator has named.
     fn by_name(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.names.len()).collect();
-        order.sort_by_key(|group| &self.names[*group]);
+        order.indirect_sort_by_key(|group| &self.names[*group]);
         order
     }
 

@@ -10,6 +10,7 @@ use super::plan::Move;
 use super::view::View;
 use crate::admin::client::{is_final, refusal};
 use crate::admin::progress::Progress;
+use crate::base::sort::IndirectSort;
 use crate::cluster::groups::CANCELLED;
 use crate::slots::Ranges;
 
@@ -75,7 +76,7 @@ pub(super) fn run<'a>(
     let total = moves.iter().map(|it| it.slots.len()).sum();
     Progress::watch(wait, |progress| {
         let (mut is_taken, mut outcome) = (vec![false; groups.len()], Ok(()));
-        tasks.sort_by_key(|task| !matches!(task.stage, Stage::Running(_)));
+        tasks.indirect_sort_by_key(|task| !matches!(task.stage, Stage::Running(_)));
         for task in &mut tasks {
             let Move { from, to, .. } = *task.planned;
             if !is_taken[from] && !is_taken[to] {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, bytes, count, printable};
 use super::{Client, Failure, Fields, InfoSnapshot, MAX_ROWS, bulk, query};
+use crate::base::sort::IndirectSort;
 
 /// The maximum number of connected clients for which the sampler runs CLIENT LIST. The limit exists because CLIENT LIST
 /// blocks each shard while it formats its connections, and because the reply size is limited.
@@ -39,7 +40,7 @@ impl Clients {
             };
             clients.push((new / seconds.max(1.0), fields));
         }
-        clients.sort_by(|a, b| b.0.total_cmp(&a.0));
+        clients.indirect_sort_by(|a, b| b.0.total_cmp(&a.0));
         Ok(Panel { note: "busiest first".into(), rows: clients.into_iter().take(MAX_ROWS).map(row).collect() })
     }
 }

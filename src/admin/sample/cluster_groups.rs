@@ -4,6 +4,7 @@ use super::Fields;
 use super::frame::{Headline, Panel, Row, Topic, percent, printable, printable_up_to, share};
 use super::group::MAX_PROBLEM_BYTES;
 use super::node::{InfoSnapshot, format_or_dash};
+use crate::base::sort::IndirectSort;
 use crate::observe::cluster_groups::receives_gossip;
 use crate::slots::SLOTS;
 
@@ -48,7 +49,7 @@ fn group_table(now: &InfoSnapshot) -> Panel {
     };
     let mut rows: Vec<Row> = groups(now).map(row).collect();
     // A small terminal shows only the first rows.
-    rows.sort_by_key(|row| !row.is_alarming);
+    rows.indirect_sort_by_key(|row| !row.is_alarming);
     Panel { note: "* is this node's group".into(), rows }
 }
 

@@ -2,6 +2,7 @@
 
 use super::frame::{Panel, Row, count, microseconds, printable};
 use super::{InfoSnapshot, MAX_ROWS, OWN_COMMANDS};
+use crate::base::sort::IndirectSort;
 
 pub(super) fn time_by_command(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
     let rates = |name| {
@@ -10,7 +11,7 @@ pub(super) fn time_by_command(now: &InfoSnapshot, before: Option<&InfoSnapshot>)
     };
     let used = now.names_after("cmdstat_").filter(|name| !OWN_COMMANDS.contains(name)).map(rates);
     let mut used: Vec<_> = used.filter(|(_, calls, errors, _)| calls + errors > 0.0).collect();
-    used.sort_by(|a, b| b.3.total_cmp(&a.3));
+    used.indirect_sort_by(|a, b| b.3.total_cmp(&a.3));
     let total_us = used.iter().map(|it| it.3).sum();
     let row = |&(name, calls, errors, us): &(&str, f64, f64, f64)| {
         let mean = microseconds(if calls > 0.0 { us / calls } else { 0.0 });

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{GroupCluster, Routing};
+use crate::base::sort::IndirectSort;
 use crate::group::{Assignment, GroupId, Outline, TransferStage};
 use crate::slots::Ranges;
 
@@ -46,7 +47,7 @@ impl GroupCluster {
         let mut claims: Vec<_> =
             self.others().map(|entry| (entry.summary.group(), &*entry.summary.assignment)).collect();
         claims.push((self.group_id(), own));
-        claims.sort_by_key(|(group, assignment)| Reverse((assignment.version, *group)));
+        claims.indirect_sort_by_key(|(group, assignment)| Reverse((assignment.version, *group)));
         // A source's summary can arrive before its target's. A gap in CLUSTER SLOTS would make some clients fail.
         let earlier = claims.iter().filter_map(|(group, _)| Some((*group, self.routing.owners.get(group)?)));
         let (mut owners, mut free) = (BTreeMap::<GroupId, Ranges>::new(), Ranges::all());

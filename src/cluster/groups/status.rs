@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::GroupCluster;
 use super::directory::Entry;
 use super::message::Summary;
+use crate::base::sort::IndirectSort;
 use crate::group::TransferStage;
 use crate::observe::cluster_groups::{ClusterStatus, GroupRow, TransferRow};
 use crate::slots::SLOTS;
@@ -15,7 +16,7 @@ impl GroupCluster {
         let others = self.others().map(|entry| self.row(&entry.summary, self.is_down(entry)));
         let is_down = !self.outline.as_ref().is_some_and(|outline| outline.is_serving);
         let mut groups: Vec<GroupRow> = own.iter().map(|own| self.row(own, is_down)).chain(others).collect();
-        groups.sort_by(|a, b| a.name.cmp(&b.name));
+        groups.indirect_sort_by(|a, b| a.name.cmp(&b.name));
         let left = self.directory.summaries().filter(|it| it.assignment.has_left);
         ClusterStatus {
             id: self.cluster_id(),

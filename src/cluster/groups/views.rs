@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::GroupCluster;
 use super::message::Summary;
 use super::profile::decode_profile;
+use crate::base::sort::IndirectSort;
 use crate::cluster::Request;
 use crate::cluster::bus::Stats;
 use crate::cluster::node::{Health, Node, NodeId, OpenSlots, Role};
@@ -52,7 +53,7 @@ impl GroupCluster {
     fn add_group(&self, table: &mut Table, config: &Config, summary: &Summary, offsets: &[u64], is_down: bool) {
         let mut members: Vec<_> =
             summary.members.iter().zip(offsets.iter().copied().chain(std::iter::repeat(0))).collect();
-        members.sort_by_key(|(member, _)| member.address != summary.primary);
+        members.indirect_sort_by_key(|(member, _)| member.address != summary.primary);
         let mut primary = None;
         for (member, offset) in members {
             let is_myself = summary.group() == self.group_id() && member.address == self.address;

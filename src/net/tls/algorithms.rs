@@ -5,6 +5,8 @@ use rustls::crypto::ring::{self, cipher_suite::*, kx_group};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
+use crate::base::sort::IndirectSort;
+
 /// A cipher suite, its OpenSSL name, and the ciphers(1) keywords that select it in addition to [`COMMON_KEYWORDS`].
 struct Cipher(SupportedCipherSuite, &'static str, &'static str);
 
@@ -72,8 +74,8 @@ fn select_cipher_suites(directive: &str, list: &str, known: &[Cipher]) -> Result
                 chosen.retain(|cipher| !cipher.matches(selector));
             }
             Some(("-", selector)) => chosen.retain(|cipher| !cipher.matches(selector)),
-            Some(("+", selector)) => chosen.sort_by_key(|cipher| cipher.matches(selector)),
-            Some(("@", "STRENGTH")) => chosen.sort_by_key(|cipher| cipher.matches("AES128")),
+            Some(("+", selector)) => chosen.indirect_sort_by_key(|cipher| cipher.matches(selector)),
+            Some(("@", "STRENGTH")) => chosen.indirect_sort_by_key(|cipher| cipher.matches("AES128")),
             // Nothing in rustls is below OpenSSL's security level 2, so these levels exclude nothing.
             Some(("@", "SECLEVEL=0" | "SECLEVEL=1" | "SECLEVEL=2")) => {}
             Some(("@", _)) => return Err(format!("'{directive}' has '{rule}', which is not supported")),

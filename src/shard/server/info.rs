@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::session::mode;
 use super::{replication, sentinel, usage};
 use crate::base::margin::Margin;
+use crate::base::sort::IndirectSort;
 use crate::base::version::VERSION;
 use crate::base::{clock, memory, sys};
 use crate::commands::Error;
@@ -426,7 +427,7 @@ fn memory_info(env: &Env, UsedMemory { used, data }: UsedMemory, reports: &[Repo
             None => databases.push(*part),
         }
     }
-    databases.sort_by_key(|database| database.db);
+    databases.indirect_sort_by_key(|database| database.db);
     // The backlog, the append-only file and the replicas share one buffer. Report each byte under only one of them.
     let beyond_backlog = status.replicas_bytes as u64;
     let stream = status.backlog.map_or(0, |backlog| backlog.bytes as u64).max(beyond_backlog);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::acl::User;
 use crate::base::clock;
+use crate::base::sort::IndirectSort;
 use crate::base::swarm::threshold;
 use crate::commands::Error;
 use crate::keyspace::usage::{Census, Collector, Counts, KeySizes, Passes, SlotSizes, Watch};
@@ -196,7 +197,7 @@ fn write_census(out: &mut Writer<'_>, census: Census, scanned: f64, user: Option
     }
 
     let mut kinds: Vec<_> = Kind::ALL.iter().zip(&census.kinds).filter(|(_, counts)| counts.keys > 0.0).collect();
-    kinds.sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes));
+    kinds.indirect_sort_by(|a, b| b.1.bytes.total_cmp(&a.1.bytes));
     out.bulk_str("types");
     out.array(kinds.len());
     for (kind, counts) in kinds {

@@ -3,6 +3,7 @@
 //! Knows nothing about sockets, shards or the clock.
 
 use super::wire::{Progress, Report};
+use crate::base::sort::IndirectSort;
 use crate::control::replication::primary::LinkId;
 use crate::group::MemberId;
 use crate::observe::group::MemberStatus;
@@ -46,7 +47,7 @@ pub(super) struct Round {
 
 impl Round {
     pub(super) fn new(number: u64, mut members: Vec<MemberStatus>, now_ms: u64, timeout_ms: u64) -> Round {
-        members.sort_by_key(|member| !member.is_primary);
+        members.indirect_sort_by_key(|member| !member.is_primary);
         let new = |MemberStatus { id, address, .. }| Member { id, address, link: None, state: Ok(None) };
         Round {
             number,
