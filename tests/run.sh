@@ -72,14 +72,16 @@ else
     step schemas tests/deploy/schemas.sh | live step build cargo_test --no-run --test '*'
     if has_passed build; then
         # Optimising the unit tests would take much longer than running the quick ones without it.
-        when_idle step build-unit cargo_test --no-run --lib --config profile.dev.package.basalt.opt-level=0 | {
+        {
+            when_idle step build-unit cargo_test --no-run --lib --config profile.dev.package.basalt.opt-level=0
+            when_idle step doc-tests cargo_test --doc
+        } | {
             step suites-alone run_class alone suites 1
             step suites run_class quick suites "$suite_threads"
             for program in $(sed -n 's|^ *Executable tests/\([^/. ]*\).*|\1|p' "$logs/build/output" | grep -vx suites); do
                 step "$program" run_tests "$program" 2
             done
         }
-        live step doc-tests cargo_test --doc
         if has_passed build-unit; then
             # Unoptimised code has larger stack frames.
             export RUST_MIN_STACK=$((32 << 20))
