@@ -123,9 +123,9 @@ class Trial:
             yield Finding(cell, Kind.UNSTARTED, "never worked")
         elif cell.outage > self.event.limit_seconds:
             yield Finding(cell, Kind.OUTAGE, "recovered late" if cell.has_recovered else "did not recover")
+        first_seen = {text: moment for moment, text in reversed(cell.errors)}
         for text, count in Counter(text for _, text in cell.errors).items():
-            first = next(moment for moment, other in cell.errors if other == text)
-            yield Finding(cell, Kind.ERROR, text, count, max(first - since, 0.0))
+            yield Finding(cell, Kind.ERROR, text, count, max(first_seen[text] - since, 0.0))
 
     def audit(self, cell: Cell) -> Iterator[Finding]:
         """Compares what the cell has reported with what the servers have."""
