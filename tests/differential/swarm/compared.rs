@@ -132,6 +132,7 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
         }
         match family.step(&mut make) {
             Step::Command(args, compare) => {
+                let args = if changes("set") { without_repeated_members(args) } else { args };
                 confine(args, database).into_iter().for_each(|args| pair.add(args, compare))
             }
             Step::Aside(args, compare) => {
@@ -153,6 +154,16 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
         }
     }
     pair.flush()
+}
+
+/// From Redis 7.2 on, SADD chooses the encoding by its number of arguments. The reference counts distinct members.
+fn without_repeated_members(mut args: Args) -> Args {
+    if args[0].eq_ignore_ascii_case(b"SADD") && args.len() > 2 {
+        let mut seen = BTreeSet::new();
+        let members = args.split_off(2);
+        args.extend(members.into_iter().filter(|member| seen.insert(member.clone())));
+    }
+    args
 }
 
 /// Keeps a command within the two databases from `database` on. Returns `None` if it would affect other clients.
