@@ -216,6 +216,7 @@ fn cancels_and_crashes(kinds: [Kind; 2]) {
         }
         cluster.nodes.iter().for_each(|node| await_task(node, &["canceled", "failed"]));
         await_empty(target);
+        wait_until("the import has ended", || cluster_info(target, "cluster_slot_migration_active_tasks") == "0");
     }
 
     begin_and_hold(&cluster.nodes[0], &cluster.nodes[1]);
