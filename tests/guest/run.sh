@@ -7,8 +7,10 @@ set -eu
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work/root/bin" "$work/root/proc"
+mkdir -p "$work/root/bin" "$work/root/etc" "$work/root/proc"
 cp "$(dirname "$0")/init.sh" "$work/root/init"
+# The loader finds libraries outside its default folders, such as those of a newer compiler, only through its cache.
+cp /etc/ld.so.cache "$work/root/etc"
 
 # Usage: add PROGRAM NAME
 add() {
