@@ -567,7 +567,8 @@ fn groups() -> Table {
                 shard::EXIT_FORWARDING_MS / 1000
             ),
             "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies. \
-             Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port.",
+             Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port. \
+             During [an upgrade](upgrade.md#from-050), the time counts from its end.",
         )
         .row(
             "time after a hand-over in which forwarded commands wait",
