@@ -36,6 +36,8 @@ class Scene:
     feeder: Feeder
     # Speeds the clients up for a moment, so that they have commands in flight.
     hurry: Callable[[], None]
+    # The only member that the clients of the route `primary` know.
+    dialled: str
 
     def replace(self, primary: str, action: Callable[[], object]) -> float:
         """Runs an action that ends the primary's role, and returns the moment from which its successor serves."""
@@ -182,6 +184,10 @@ def soak(scene: Scene) -> Iterator[float]:
         load.start()
         for step in itertools.islice(steps, periods):
             end = time.monotonic() + PERIOD_SECONDS
+            # The clients of a primary port cannot recover while their member is cut off.
+            if step is cut_off and scene.feeder.primary() == scene.dialled:
+                yield from failover(scene)
+                scene.repair()
             yield from step(scene)
             scene.repair()
             time.sleep(HAND_OVER_SECONDS)

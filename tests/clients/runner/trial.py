@@ -42,17 +42,17 @@ class Trial:
         self.prefixes = [self.prefix, *(f"{tag}{name}." for tag in SPREAD_TAGS if servers.is_cluster)]
         self.feeder = Feeder(servers, self.prefix, [cell.name for cell in cells if cell.work == "pop"])
         (servers.folder / name).mkdir()
-        self.programs = Programs(servers.folder / name, self.settings(), self.feeder)
-
-    def settings(self) -> dict[str, str]:
-        """The node that the event hits is first in every list, which is the hardest case."""
+        # The node that the event hits is first in every list, which is the hardest case.
         primary = self.feeder.primary()
         hit = peers_of(primary)[0] if self.event.hits_replica else primary
-        hosts = list(dict.fromkeys([hit, primary, *peers_of(primary), *self.servers.hosts]))
-        dialled = [primary] if self.event.dials_primary or self.event.hits_replica else hosts[::-1]
+        hosts = list(dict.fromkeys([hit, primary, *peers_of(primary), *servers.hosts]))
+        self.dialled = [primary] if self.event.dials_primary or self.event.hits_replica else hosts[::-1]
+        self.programs = Programs(servers.folder / name, self.settings(hosts), self.feeder)
+
+    def settings(self, hosts: list[str]) -> dict[str, str]:
         settings = {
             "LOAD_SENTINEL": ",".join(f"{host}:{SENTINEL_PORT}" for host in hosts),
-            "LOAD_PRIMARY": ",".join(f"{host}:{PRIMARY_PORT}" for host in dialled),
+            "LOAD_PRIMARY": ",".join(f"{host}:{PRIMARY_PORT}" for host in self.dialled),
             "LOAD_HAPROXY": f"{CLIENT_HOST}:{ROLE_PORT if self.servers.is_ordinary else PORT}",
             "LOAD_ROLE": f"{CLIENT_HOST}:{ROLE_PORT}",
             "LOAD_CLUSTER": ",".join(map(address, hosts)),
@@ -68,7 +68,7 @@ class Trial:
         return settings
 
     def run(self) -> list[Finding]:
-        scene = Scene(self.servers, self.feeder, self.hurry)
+        scene = Scene(self.servers, self.feeder, self.hurry, self.dialled[0])
         try:
             self.start_clients()
             moment = time.monotonic()
