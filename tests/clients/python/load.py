@@ -20,6 +20,16 @@ BLOCK_SECONDS = 1 if TIMEOUTS else 4
 LEASE_SECONDS = 600
 
 
+class LockedSentinel(redis.Sentinel):  # type: ignore[misc]
+    """Threads that reorder the list of Sentinels at the same time overwrite its entries with one another."""
+
+    lookup = threading.Lock()
+
+    def discover_master(self, service_name: str) -> Any:
+        with self.lookup:
+            return super().discover_master(service_name)
+
+
 def connect(route: str, **extra: object) -> Any:
     transport: dict[str, Any] = {"ssl": True} if os.environ.get("LOAD_TLS") == "yes" else {}
     if TIMEOUTS:
@@ -28,7 +38,8 @@ def connect(route: str, **extra: object) -> Any:
     if route == "sentinel":
         if TIMEOUTS:
             transport["socket_timeout"] = 0.5
-        return redis.Sentinel(addresses(route), sentinel_kwargs=transport).master_for("cache", **options)
+        sentinel = LockedSentinel if TIMEOUTS else redis.Sentinel
+        return sentinel(addresses(route), sentinel_kwargs=transport).master_for("cache", **options)
     if route == "cluster":
         return redis.RedisCluster(startup_nodes=[ClusterNode(*address) for address in addresses(route)], **options)
     if route == "haproxy":
