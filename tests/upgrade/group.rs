@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::node::Info;
 use crate::common::{Conn, Launch, Server, free_port, info_field, wait_until};
 use crate::replication::support::wait_synced_to;
-use crate::upgrade::{released, sample};
+use crate::upgrade::{released, sample, start_in};
 
 for_each_version!(a_group_resumes_from_its_state_files_and_snapshots);
 
@@ -98,9 +98,7 @@ fn a_group_is_shared_with_released_members() {
     let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
     let config = format!("group cache {addresses}\ngroup-sentinel-port 0\nappendonly yes\nenable-debug-command yes\n");
     let folders = ports.map(|_| Launch::basalt().config("node.conf", &config).shared_dir());
-    let start = |launch: Launch, number: usize| {
-        launch.port(ports[number]).again(&folders[number], &folders[number].path().join("node.conf")).start()
-    };
+    let start = |launch, number: usize| start_in(launch, &folders[number], ports[number]);
     let mut members = [0, 1, 2].map(|number| start(released(), number));
     let mut writes = 0;
     let mut write = |member: &Server| {
@@ -127,7 +125,7 @@ fn a_group_is_shared_with_released_members() {
     write(&members[await_primary(&ports, 3)]);
 }
 
-/// Two upgraded members hand over, while the third relays a client.
+/// Two upgraded members hand over, while the third relays a client. It still relays after its removal.
 #[test]
 #[ignore = "needs the released binary: run tests/upgrade/released.sh"]
 fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
@@ -137,9 +135,7 @@ fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
     let addresses = ports.map(|port| format!("127.0.0.1:{port}")).join(" ");
     let config = |port| format!("group cache {addresses}\ngroup-sentinel-port 0\ngroup-primary-port {port}\nsave ''\n");
     let folders = primary_ports.map(|port| Launch::basalt().config("node.conf", &config(port)).shared_dir());
-    let start = |launch: Launch, number: usize| {
-        launch.port(ports[number]).again(&folders[number], &folders[number].path().join("node.conf")).start()
-    };
+    let start = |launch, number: usize| start_in(launch, &folders[number], ports[number]);
     let mut members = [start(Launch::basalt(), 0), start(Launch::basalt(), 1), start(released(), 2)];
     make_primary(&ports, 0);
     members[0].conn().ok("CONFIG SET group-forwarding-time 100");
@@ -163,7 +159,10 @@ fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
     let pair = b"INCR n\r\nGET large\r\n";
     relayed.send_raw(&pair.repeat(PIPELINE as usize)).unwrap();
     make_primary(&ports, 1);
-    for count in 1..=3 * PIPELINE {
+    for count in 1..=6 * PIPELINE {
+        if count == 2 * PIPELINE {
+            members[1].conn().ok(&format!("GROUP REMOVE 127.0.0.1:{}", ports[2]));
+        }
         assert_eq!(relayed.read().unwrap().int(), count);
         assert_eq!(relayed.read().unwrap().bytes().len(), 20_000);
         std::thread::sleep(Duration::from_millis(20));
@@ -172,8 +171,10 @@ fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
 
     // Forwarding ends after the last upgrade.
     direct.ok("INCR other");
+    assert_eq!(Info::of(ports[2]).unwrap().text("group_state"), "removed");
     drop(relayed);
     members[2].stop();
     members[2] = start(Launch::basalt(), 2);
+    members[1].conn().ok(&format!("GROUP ADD 127.0.0.1:{}", ports[2]));
     assert!(direct.closed());
 }

@@ -43,9 +43,11 @@ mod rolling;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::common::server::TempDir;
 use crate::common::{Launch, Reply, Server};
 
 fn sample(version: &str, name: &str) -> PathBuf {
@@ -55,6 +57,11 @@ fn sample(version: &str, name: &str) -> PathBuf {
 
 fn released() -> Launch {
     Launch::of(released_binary())
+}
+
+/// Starts a node from the `node.conf` and the data in its folder.
+fn start_in(launch: Launch, folder: &Arc<TempDir>, port: u16) -> Server {
+    launch.port(port).again(folder, &folder.path().join("node.conf")).start()
 }
 
 fn released_binary() -> PathBuf {

@@ -8,7 +8,7 @@ use crate::common::node::Info;
 use crate::common::server::TempDir;
 use crate::common::tool::run;
 use crate::common::{Conn, Launch, Reply, Server, free_port, wait_until};
-use crate::upgrade::released;
+use crate::upgrade::{released, start_in};
 
 /// One key in each quarter of the slots.
 const KEYS: [&str; 4] = ["b", "c", "d", "a"];
@@ -60,9 +60,7 @@ fn upgrade(groups: usize) {
         Launch::basalt().config("node.conf", &config).shared_dir()
     };
     let folders: Vec<_> = (0..ports.len()).map(folder).collect();
-    let start = |launch: Launch, node: usize| {
-        launch.port(ports[node]).again(&folders[node], &folders[node].path().join("node.conf")).start()
-    };
+    let start = |launch, node: usize| start_in(launch, &folders[node], ports[node]);
     let mut nodes: Vec<Server> = (0..ports.len()).map(|node| start(released(), node)).collect();
     let password = secrets.path().join("password");
     std::fs::write(&password, "pw").unwrap();

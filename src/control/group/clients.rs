@@ -24,7 +24,9 @@ pub(super) struct ClientFeed {
     has_handed_over: bool,
     /// When this member began to shut down.
     exit_ms: Option<u64>,
-    /// Since when no member has an earlier release.
+    /// The addresses of the members with an earlier release. A removed one stays, because its relays continue.
+    earlier: Vec<String>,
+    /// Since when `earlier` is empty.
     upgraded_ms: Option<u64>,
 }
 
@@ -39,8 +41,7 @@ impl ClientFeed {
     ) {
         let now_ms = clock::steady_ms();
         self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
-        let is_upgraded = status.members.iter().all(|member| member.release == Release::Current);
-        self.upgraded_ms = is_upgraded.then(|| self.upgraded_ms.unwrap_or(now_ms));
+        self.note_releases(&status.members, now_ms);
         let mut window = self.published.window;
         let has_just_handed_over =
             !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
@@ -74,6 +75,13 @@ impl ClientFeed {
         if has_just_handed_over {
             order_all(io, || Order::HandedOver);
         }
+    }
+
+    fn note_releases(&mut self, members: &[MemberStatus], now_ms: u64) {
+        self.earlier.retain(|address| members.iter().all(|member| member.address != *address));
+        let earlier = members.iter().filter(|member| member.release != Release::Current);
+        self.earlier.extend(earlier.map(|member| member.address.clone()));
+        self.upgraded_ms = self.earlier.is_empty().then(|| self.upgraded_ms.unwrap_or(now_ms));
     }
 
     fn view_of(&self, member: &MemberStatus, now_ms: u64) -> MemberView {
