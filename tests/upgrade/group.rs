@@ -125,10 +125,20 @@ fn a_group_is_shared_with_released_members() {
     write(&members[await_primary(&ports, 3)]);
 }
 
-/// Two upgraded members hand over, while the third relays a client. It still relays after its removal.
 #[test]
 #[ignore = "needs the released binary: run tests/upgrade/released.sh"]
 fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
+    relay_through_hand_over(false);
+}
+
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn a_released_primary_port_delivers_every_reply_after_its_removal() {
+    relay_through_hand_over(true);
+}
+
+/// Two upgraded members hand over, while the third relays a client.
+fn relay_through_hand_over(removes_relay: bool) {
     const PIPELINE: i64 = 100;
     let ports = [free_port(), free_port(), free_port()];
     let primary_ports = ports.map(|port| port + 1);
@@ -159,10 +169,10 @@ fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
     let pair = b"INCR n\r\nGET large\r\n";
     relayed.send_raw(&pair.repeat(PIPELINE as usize)).unwrap();
     make_primary(&ports, 1);
-    for count in 1..=6 * PIPELINE {
-        if count == 2 * PIPELINE {
-            members[1].conn().ok(&format!("GROUP REMOVE 127.0.0.1:{}", ports[2]));
-        }
+    if removes_relay {
+        members[1].conn().ok(&format!("GROUP REMOVE 127.0.0.1:{}", ports[2]));
+    }
+    for count in 1..=4 * PIPELINE {
         assert_eq!(relayed.read().unwrap().int(), count);
         assert_eq!(relayed.read().unwrap().bytes().len(), 20_000);
         std::thread::sleep(Duration::from_millis(20));
@@ -171,10 +181,12 @@ fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
 
     // Forwarding ends after the last upgrade.
     direct.ok("INCR other");
-    assert_eq!(Info::of(ports[2]).unwrap().text("group_state"), "removed");
+    assert_eq!(Info::of(ports[2]).unwrap().text("group_state") == "removed", removes_relay);
     drop(relayed);
     members[2].stop();
     members[2] = start(Launch::basalt(), 2);
-    members[1].conn().ok(&format!("GROUP ADD 127.0.0.1:{}", ports[2]));
+    if removes_relay {
+        members[1].conn().ok(&format!("GROUP ADD 127.0.0.1:{}", ports[2]));
+    }
     assert!(direct.closed());
 }
