@@ -568,7 +568,7 @@ fn groups() -> Table {
             ),
             "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies. \
              Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port. \
-             During [an upgrade](upgrade.md#from-050), the time counts from its end.",
+             On a primary port, the time starts only when [an upgrade](upgrade.md#from-050) is complete.",
         )
         .row(
             "time after a hand-over in which forwarded commands wait",
