@@ -141,7 +141,11 @@ impl World {
 
     /// Sends commands from a client, one per line.
     pub(super) fn send(&self, peer: Peer, lines: &str) {
-        self.with(peer.core, |shard, io| shard.read_inboxes(io));
+        self.with(peer.core, |shard, io| {
+            // A tick does this before its first socket event.
+            shard.resume_after_pause(io);
+            shard.read_inboxes(io);
+        });
         self.send_without_catching_up(peer, lines);
     }
 
