@@ -96,7 +96,8 @@ fn growth_is_amortised() {
     let mut entry = Entry::new(1, b"key", NewStr::Copy(b""), None, 0);
     let mut moves = 0;
     let mut at = std::ptr::null();
-    for length in 1..100_000 {
+    // The full length is too slow for Miri.
+    for length in 1..if cfg!(miri) { 3000 } else { 100_000 } {
         let now = entry.bytes_mut(length).unwrap().as_ptr();
         moves += usize::from(now != at);
         at = now;
