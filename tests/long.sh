@@ -174,10 +174,13 @@ check_clients() {
 }
 
 check_libraries() {
-    local suite=(tests/clients/run.sh "$release")
+    local languages suite=(tests/clients/run.sh "$release")
     run lints .ci/lint-scripts --all
     run defaults "${suite[@]}"
-    run secure "${suite[@]}" --secure
+    # With TLS, all clients at once overload two CPUs, and then miss their own timeouts.
+    for languages in java go,node python,php,ruby; do
+        run "secure-${languages//,/-}" "${suite[@]}" --secure --languages "$languages"
+    done
     run series "${suite[@]}" --events transfer,series --clients redis-py,glide-py,redis-cli,memtier,celery,sidekiq
 }
 

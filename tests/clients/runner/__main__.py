@@ -40,6 +40,7 @@ def parse_options() -> argparse.Namespace:
 
     parser.add_argument("binary", type=Path, help="a build of Basalt, or a redis-server")
     add_filter("--clients", CLIENTS, [name for name, client in CLIENTS.items() if client.is_default])
+    add_filter("--languages", (client.language for client in CLIENTS.values()))
     add_filter("--routes", ROUTES)
     add_filter("--work", (cell.work for cell in all_cells()))
     add_filter("--events", EVENTS, [name for name, event in EVENTS.items() if event.is_default])
@@ -56,6 +57,7 @@ def parse_options() -> argparse.Namespace:
     if not options.binary.is_file():
         parser.error(f"{options.binary} does not exist")
     options.binary = options.binary.absolute()
+    options.clients = [name for name in options.clients if CLIENTS[name].language in options.languages]
     options.ordinary |= "basalt" not in hosts.run(options.binary, "--version").lower()
     if options.ordinary:
         options.routes = [route for route in options.routes if route not in ("primary", "role")]

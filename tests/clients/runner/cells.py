@@ -20,6 +20,10 @@ class Client:
     # The others need a process for each cell or command, and support neither --secure nor --timeouts.
     is_default: bool = True
 
+    @property
+    def language(self) -> str:
+        return self.program.partition(".")[0]
+
 
 CLIENTS = {
     "spring": Client("java", f"{DIRECT} haproxy role", BASICS),

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from .cells import Cell
+from .cells import CLIENTS, Cell
 from .deployment import PASSWORD
 from .feeder import Feeder
 from .hosts import run
@@ -39,7 +39,7 @@ FIRST_CHECK_SECONDS = 1.0
 
 
 def build(cells: list[Cell]) -> None:
-    parts = {cell.program.partition(".")[0] for cell in cells}
+    parts = {CLIENTS[cell.client].language for cell in cells}
     parts |= {"haproxy" for cell in cells if cell.needs_haproxy}
     subprocess.run([SOURCES / "build.sh", "network", *sorted(parts)], stdout=sys.stderr, check=True)
 
