@@ -6,7 +6,9 @@ use proptest::prelude::*;
 const LENGTHS: [usize; 12] = [0, 1, 5, 14, 63, 64, 127, 128, 200, 16_383, 16_384, 3_000_000];
 
 fn text(length: usize, salt: u8) -> Vec<u8> {
-    (0..length).map(|at| (at as u8).wrapping_mul(31) ^ salt).collect()
+    // Miri copies much faster than it loops.
+    let period: Vec<u8> = (0..=u8::MAX).map(|at| at.wrapping_mul(31) ^ salt).collect();
+    period.repeat(length.div_ceil(period.len()))[..length].to_vec()
 }
 
 #[test]
