@@ -94,7 +94,6 @@ impl Group {
             request: self.requested_assignment().cloned(),
             users_digest: self.data.users_digest,
             takes_sessions: true,
-            relays_last_replies: true,
         }
     }
 

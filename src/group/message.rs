@@ -109,8 +109,6 @@ pub(crate) struct Beacon {
     pub takes_sessions: bool,
     /// See [`Data::users_digest`](super::Data::users_digest).
     pub users_digest: u16,
-    /// Whether the sender's primary port lets a closed client read its last replies at its own pace.
-    pub relays_last_replies: bool,
 }
 wire_struct!(Beacon {
     name,
@@ -141,8 +139,7 @@ wire_struct!(Beacon {
     profile,
     request,
     takes_sessions,
-    users_digest,
-    relays_last_replies
+    users_digest
 });
 
 /// A member's statements about its health. A member of an earlier version makes none, which gives the default.

@@ -6,7 +6,7 @@ use super::Group;
 use super::forming::has_foreign_data;
 use super::message::Leading;
 use super::record::{Member, Record, Standing, VACANT};
-use crate::observe::group::{GroupState, GroupStatus, MemberStatus, Release};
+use crate::observe::group::{GroupState, GroupStatus, MemberStatus};
 
 pub(super) fn standing_name(standing: Standing) -> &'static str {
     match standing {
@@ -91,11 +91,7 @@ impl Group {
             offset: last.and_then(|beacon| beacon.history.as_ref()).map_or(0, |history| history.offset),
             priority: last.map_or(0, |beacon| beacon.priority),
             sentinel_port: last.map_or(0, |beacon| beacon.sentinel_port),
-            release: match last {
-                Some(beacon) if !beacon.takes_sessions => Release::Before0_5,
-                Some(beacon) if !beacon.relays_last_replies => Release::V0_5,
-                _ => Release::Current,
-            },
+            ends_relays: last.is_some_and(|beacon| !beacon.takes_sessions),
         }
     }
 

@@ -95,18 +95,8 @@ pub(crate) struct MemberStatus {
     pub priority: u64,
     /// 0 if the member has no Sentinel port, or has not been heard from.
     pub sentinel_port: u16,
-    pub release: Release,
-}
-
-/// A member's release, as far as its last beacon shows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Release {
-    /// Its primary port ends the relays just after a hand-over, with the replies that are on their way.
-    Before0_5,
-    /// Its primary port drops the replies that a client has not read within a second of the primary's close.
-    V0_5,
-    #[default]
-    Current,
+    /// Whether its primary port ends the relays just after a hand-over, as releases before 0.5.0 do.
+    pub ends_relays: bool,
 }
 
 enum Value {

@@ -101,6 +101,8 @@ pub(crate) struct Clients {
     pub(super) entering_reserve: AtomicUsize,
     /// Cloned for each closed client that has not received its last replies.
     pub(super) undelivered: Arc<()>,
+    /// Cloned by each shard that has links for forwarded clients.
+    pub(super) forwarding: Arc<()>,
     pub next_id: AtomicU64,
     pub(super) transit: MoveExclusion,
     /// The memory of all shards' clients.
@@ -267,6 +269,7 @@ impl Shared {
                 count: AtomicUsize::new(0),
                 entering_reserve: AtomicUsize::new(0),
                 undelivered: Arc::default(),
+                forwarding: Arc::default(),
                 next_id: AtomicU64::new(1),
                 transit: MoveExclusion::default(),
                 totals: ClientTotals::default(),
@@ -352,6 +355,10 @@ impl Shared {
     /// Returns the number of clients that an exit would cut off, including closed ones.
     pub(crate) fn unfinished_client_count(&self) -> usize {
         self.client_count() + Arc::strong_count(&self.clients.undelivered) - 1
+    }
+
+    pub(crate) fn has_forwarded_clients(&self) -> bool {
+        Arc::strong_count(&self.clients.forwarding) > 1
     }
 
     pub(crate) fn add_client(&self, shard: usize) {

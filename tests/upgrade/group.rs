@@ -146,7 +146,7 @@ fn relay_through_hand_over(removes_relay: bool) {
     let config = |port| format!("group cache {addresses}\ngroup-sentinel-port 0\ngroup-primary-port {port}\nsave ''\n");
     let folders = primary_ports.map(|port| Launch::basalt().config("node.conf", &config(port)).shared_dir());
     let start = |launch, number: usize| start_in(launch, &folders[number], ports[number]);
-    let mut members = [start(Launch::basalt(), 0), start(Launch::basalt(), 1), start(released(), 2)];
+    let members = [start(Launch::basalt(), 0), start(Launch::basalt(), 1), start(released(), 2)];
     make_primary(&ports, 0);
     members[0].conn().ok("CONFIG SET group-forwarding-time 100");
     let mut relayed = Conn::open(primary_ports[2]);
@@ -155,17 +155,14 @@ fn relay_through_hand_over(removes_relay: bool) {
         // Such a release ends its relays at a hand-over, so no later command may run.
         members[0].conn().ok("CONFIG SET group-forwarding-time 7000");
         members[0].conn().ok(&format!("FAILOVER TO 127.0.0.1 {}", ports[1]));
-        let mut answered = 0;
-        while relayed.send(&["INCR", "n"]).and_then(|()| relayed.read()).is_ok() {
-            answered += 1;
-        }
-        assert_eq!(await_primary(&ports, 3), 1);
-        return assert_eq!(members[1].conn().ok("INCRBY n 0").int(), answered);
+        return assert_answered_until_close(&mut relayed, &members[1]);
     }
 
     // The client is always two seconds behind, and keeps sending.
     let mut direct = Conn::open(primary_ports[0]);
+    let mut prompt = Conn::open(primary_ports[2]);
     direct.ok("PING");
+    prompt.ok("PING");
     let pair = b"INCR n\r\nGET large\r\n";
     relayed.send_raw(&pair.repeat(PIPELINE as usize)).unwrap();
     make_primary(&ports, 1);
@@ -179,14 +176,20 @@ fn relay_through_hand_over(removes_relay: bool) {
         relayed.send_raw(pair).unwrap();
     }
 
-    // Forwarding ends after the last upgrade.
-    direct.ok("INCR other");
+    // The time limit holds for the member's own clients, and its exit closes the others between two commands.
+    assert!(direct.closed());
     assert_eq!(Info::of(ports[2]).unwrap().text("group_state") == "removed", removes_relay);
     drop(relayed);
-    members[2].stop();
-    members[2] = start(Launch::basalt(), 2);
-    if removes_relay {
-        members[1].conn().ok(&format!("GROUP ADD 127.0.0.1:{}", ports[2]));
+    prompt.ok("PING");
+    members[0].signal(libc::SIGTERM);
+    assert_answered_until_close(&mut prompt, &members[1]);
+}
+
+fn assert_answered_until_close(client: &mut Conn, successor: &Server) {
+    let mut answered = 0;
+    while client.send(&["INCR", "answered"]).and_then(|()| client.read()).is_ok() {
+        answered += 1;
     }
-    assert!(direct.closed());
+    wait_until("the successor serves", || accepts(successor.port, &["INCRBY", "answered", "0"]));
+    assert_eq!(successor.conn().ok("GET answered").text(), answered.to_string());
 }

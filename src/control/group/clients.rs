@@ -6,15 +6,13 @@ use crate::base::clock;
 use crate::config::Config;
 use crate::control::{Env, order_all};
 use crate::group::Orders;
-use crate::observe::group::{GroupStatus, MemberStatus, Release};
+use crate::observe::group::{GroupStatus, MemberStatus};
 use crate::shard::limits::EXIT_FORWARDING_MS;
 use crate::shard::orders::Order;
 use crate::shard::{MemberView, PrimaryView, ShardIo, Window};
 
 /// How long an exit waits for the replies to the last forwarded commands.
 const LAST_REPLIES_MS: u64 = 200;
-/// A time that never comes, and leaves room for sums.
-const NEVER_MS: u64 = u64::MAX / 2;
 
 #[derive(Default)]
 pub(super) struct ClientFeed {
@@ -24,10 +22,6 @@ pub(super) struct ClientFeed {
     has_handed_over: bool,
     /// When this member began to shut down.
     exit_ms: Option<u64>,
-    /// The addresses of the members with an earlier release. A removed one stays, because its relays continue.
-    earlier: Vec<String>,
-    /// Since when `earlier` is empty.
-    upgraded_ms: Option<u64>,
 }
 
 impl ClientFeed {
@@ -41,23 +35,19 @@ impl ClientFeed {
     ) {
         let now_ms = clock::steady_ms();
         self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
-        self.note_releases(&status.members, now_ms);
-        let mut window = self.published.window;
+        let PrimaryView { mut window, mut unlimited_window, .. } = self.published;
         let has_just_handed_over =
             !replace(&mut self.has_handed_over, orders.has_handed_over) && orders.has_handed_over;
         if has_just_handed_over {
-            window = Window { began_ms: now_ms, end_ms: NEVER_MS };
+            (window, unlimited_window) = (Window::open_from(now_ms), Window::open_from(now_ms));
         }
-        let end_ms = if is_exiting {
-            window.began_ms + EXIT_FORWARDING_MS.min(config.group_forwarding_time)
+        if is_exiting {
+            unlimited_window.limit(now_ms, window.began_ms + EXIT_FORWARDING_MS.min(config.group_forwarding_time));
         } else if now_ms >= window.short().end_ms && !status.gateways.contains(&status.address) {
             // The member has been removed, or a primary has failed.
-            0
-        } else {
-            // A close would lose replies in the relay of an earlier release, so the time counts from the last upgrade.
-            self.upgraded_ms.map_or(NEVER_MS, |ms| ms.max(window.began_ms) + config.group_forwarding_time)
-        };
-        window.end_ms = window.end_ms.min(now_ms.max(end_ms));
+            unlimited_window.limit(now_ms, 0);
+        }
+        window.limit(now_ms, unlimited_window.end_ms.min(window.began_ms + config.group_forwarding_time));
         let changed_ms = if status.primary == self.published.primary { self.published.changed_ms } else { now_ms };
         let own = status.members.iter().find(|member| member.address == status.address);
         let view = PrimaryView {
@@ -65,6 +55,7 @@ impl ClientFeed {
             changed_ms,
             gateways: status.gateways.clone(),
             window,
+            unlimited_window,
             own_id: own.map_or(self.published.own_id, |member| member.id),
             members: status.members.iter().map(|member| self.view_of(member, now_ms)).collect(),
         };
@@ -77,13 +68,6 @@ impl ClientFeed {
         }
     }
 
-    fn note_releases(&mut self, members: &[MemberStatus], now_ms: u64) {
-        self.earlier.retain(|address| members.iter().all(|member| member.address != *address));
-        let earlier = members.iter().filter(|member| member.release != Release::Current);
-        self.earlier.extend(earlier.map(|member| member.address.clone()));
-        self.upgraded_ms = self.earlier.is_empty().then(|| self.upgraded_ms.unwrap_or(now_ms));
-    }
-
     fn view_of(&self, member: &MemberStatus, now_ms: u64) -> MemberView {
         let known_ms = || self.published.members.iter().find(|known| known.id == member.id)?.exit_ms;
         MemberView {
@@ -91,13 +75,15 @@ impl ClientFeed {
             address: member.address.clone(),
             is_up: member.is_up,
             exit_ms: member.is_exiting.then(|| known_ms().unwrap_or(now_ms)),
-            release: member.release,
+            ends_relays: member.ends_relays,
         }
     }
 
     /// Whether clients may still need this member to reach its successor.
-    pub(super) fn is_forwarding(&self) -> bool {
-        self.published.primary.is_some() && clock::steady_ms() < self.published.window.deadline_ms() + LAST_REPLIES_MS
+    pub(super) fn is_forwarding(&self, env: &Env) -> bool {
+        let view = &self.published;
+        let window = if env.shared.has_forwarded_clients() { view.unlimited_window } else { view.window };
+        view.primary.is_some() && clock::steady_ms() < window.deadline_ms() + LAST_REPLIES_MS
     }
 
     /// Whether an exit should wait, so that the clients that this member relays can act on the primary's notice.

@@ -154,11 +154,11 @@ fn a_beacon_without_health_is_that_of_a_healthy_member() {
     let world = group(1, Persistence::Nothing, None);
     let mut state = Box::new(world.machine(0).beacon.clone());
     state.health = Default::default();
-    (state.takes_sessions, state.relays_last_replies) = (false, false);
+    state.takes_sessions = false;
     let message = Message::Beacon { sent_ms: 1, echo: None, state };
     let line = message.encode();
     // Earlier versions end before the users' digest, `takes_sessions`, the profile and the request, or the health.
-    for later_fields in ["0 0 \n", "0 0 0 \n", "0 0 0 0 0 \n", "0 0 0 0 0 0 0 ' 0 0 0 0 0 \n"] {
+    for later_fields in ["0 \n", "0 0 \n", "0 0 0 0 \n", "0 0 0 0 0 0 0 ' 0 0 0 0 \n"] {
         assert_eq!(Message::decode(line.strip_suffix(later_fields).expect("empty fields")).as_ref(), Some(&message));
     }
 }

@@ -3,6 +3,7 @@
 //! The member logs in as for its other links, and asks for the client's session with `REPLCONF group-session`
 //! (`shard/server/group.rs`).
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::{debug, warn};
@@ -27,13 +28,15 @@ pub(crate) struct ClientLinks {
     net: Links,
     /// The client of each link.
     clients: Map<SocketId, SocketId>,
+    /// Held while there are links, so that an exit waits for their clients.
+    token: Option<Arc<()>>,
     /// The start of the last window in which a refusal was logged.
     warned_ms: u64,
 }
 
 impl Default for ClientLinks {
     fn default() -> ClientLinks {
-        ClientLinks { net: Links::new(Token::PrimaryResolver), clients: Map::default(), warned_ms: 0 }
+        ClientLinks { net: Links::new(Token::PrimaryResolver), clients: Map::default(), token: None, warned_ms: 0 }
     }
 }
 
@@ -75,6 +78,7 @@ impl ClientLinks {
         let socket = self.net.open(io, target);
         self.net.send(io, socket, &greeting);
         self.clients.insert(socket, client.socket);
+        self.token.get_or_insert_with(|| env.shared.clients.forwarding.clone());
         upstream.stage = Stage::Greeting { link: Link { socket, member: member.to_owned() }, login };
         Some(())
     }
@@ -96,6 +100,7 @@ impl ClientLinks {
         let upstream = client.upstream.take()?;
         if let Some(link) = upstream.stage.link() {
             self.clients.remove(&link.socket);
+            self.token.take_if(|_| self.clients.is_empty());
             self.net.close(io, link.socket);
         }
         Some(upstream)

@@ -27,7 +27,6 @@
 
 use super::places::Place;
 use super::view::{PrimaryView, Window};
-use crate::observe::group::Release;
 use crate::resp::Proto;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::upstream::{Path, Purpose, Stage, Upstream};
@@ -337,17 +336,20 @@ impl Situation<'_> {
     fn window_of(&self, client: &Client) -> Window {
         if self.may_lose_relay(client) {
             Window::default()
-        } else if self.is_fully_forwarded(client) {
-            self.view.window
-        } else {
+        } else if !self.is_fully_forwarded(client) {
             self.view.window.short()
+        } else if matches!(client.identity.path, Path::Delegated(_) | Path::RelayedByEarlierRelease) {
+            // A former primary applies its own limit. After a close, a member with 0.5.0 would drop unread replies.
+            self.view.unlimited_window
+        } else {
+            self.view.window
         }
     }
 
     /// Whether the client's relay may end just after a hand-over, and lose the reply to a forwarded command.
     fn may_lose_relay(&self, client: &Client) -> bool {
         client.identity.path == Path::RelayedByEarlierRelease
-            && self.view.members.iter().any(|member| member.release == Release::Before0_5)
+            && self.view.members.iter().any(|member| member.ends_relays)
     }
 
     fn wants_primary(&self, client: &Client) -> bool {
@@ -432,10 +434,12 @@ fn is_owed_reply(client: &Client) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU64;
+
     use super::*;
     use crate::config::Config;
     use crate::session::client::{Input, tests::client};
-    use crate::session::upstream::Link;
+    use crate::session::upstream::{Link, PackedId};
     use crate::shard::MemberView;
 
     const PRIMARY_PORT: u16 = 6380;
@@ -448,6 +452,7 @@ mod tests {
             changed_ms: 1,
             gateways: vec!["b".into()],
             window,
+            unlimited_window: Window::open_from(1),
             ..Default::default()
         };
         let mut client = client(0);
@@ -497,15 +502,31 @@ mod tests {
 
     #[test]
     fn a_client_is_not_forwarded_if_its_relay_may_end_at_the_hand_over() {
-        for (path, release, expected) in [
-            (Path::RelayedByEarlierRelease, Release::Before0_5, Advance::Close),
-            (Path::RelayedByEarlierRelease, Release::V0_5, Advance::OpenLink),
-            (Path::Direct, Release::Before0_5, Advance::OpenLink),
+        for (path, ends_relays, expected) in [
+            (Path::RelayedByEarlierRelease, true, Advance::Close),
+            (Path::RelayedByEarlierRelease, false, Advance::OpenLink),
+            (Path::Direct, true, Advance::OpenLink),
         ] {
             let (mut view, mut connection) = after_hand_over(PRIMARY_PORT);
-            view.members.push(MemberView { release, ..Default::default() });
+            view.members.push(MemberView { ends_relays, ..Default::default() });
             connection.client.identity.path = path;
-            assert_eq!(advance_after(&view, 1, &mut connection), expected, "{path:?} {release:?}");
+            assert_eq!(advance_after(&view, 1, &mut connection), expected, "{path:?} {ends_relays}");
+        }
+    }
+
+    #[test]
+    fn the_forwarding_time_spares_old_relays_and_the_sessions_of_former_primaries() {
+        let member = PackedId(NonZeroU64::MIN);
+        for (path, expected) in [
+            (Path::RelayedByEarlierRelease, Advance::OpenLink),
+            (Path::Delegated(member), Advance::OpenLink),
+            (Path::Relayed(member), Advance::Close),
+            (Path::Direct, Advance::Close),
+        ] {
+            let (view, mut connection) = after_hand_over(PRIMARY_PORT);
+            connection.client.identity.path = path;
+            connection.client.upstream.as_mut().unwrap().began_ms = 10 * FORWARDING_MS;
+            assert_eq!(advance_after(&view, 10 * FORWARDING_MS, &mut connection), expected, "{path:?}");
         }
     }
 

@@ -224,6 +224,7 @@ impl World<'_> {
         self.update_view(old);
         self.members[old].is_primary = false;
         self.members[old].view.window = Window { began_ms: self.now_ms, end_ms: self.now_ms + self.forwarding_ms };
+        self.members[old].view.unlimited_window = Window::open_from(self.now_ms);
         let own = self.wires.values_mut().filter(|wire| wire.member == old);
         for connection in own.filter_map(|wire| wire.connection.as_mut()) {
             connection.client.identity.purpose = Purpose::Primary;

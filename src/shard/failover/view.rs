@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU64;
 
-use crate::observe::group::Release;
 use crate::shard::limits::{FORWARDING_GRACE_MS, FORWARDING_MS};
 
 /// The time after this member's last hand-over in which it forwards.
@@ -14,9 +13,21 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    /// A time that never comes, and leaves room for sums.
+    const NEVER_MS: u64 = u64::MAX / 2;
+
+    pub(crate) fn open_from(began_ms: u64) -> Window {
+        Window { began_ms, end_ms: Window::NEVER_MS }
+    }
+
     /// Returns the part for the clients that can find the primary by themselves, or that a link serves only in part.
     pub(crate) fn short(self) -> Window {
         Window { end_ms: self.end_ms.min(self.began_ms + FORWARDING_MS), ..self }
+    }
+
+    /// Ends the window at `end_ms` at the latest, but not in the past.
+    pub(crate) fn limit(&mut self, now_ms: u64, end_ms: u64) {
+        self.end_ms = self.end_ms.min(now_ms.max(end_ms));
     }
 
     /// Returns the time from which no further command is forwarded.
@@ -32,7 +43,8 @@ pub(crate) struct MemberView {
     pub is_up: bool,
     /// Since when the member is known to be shutting down.
     pub exit_ms: Option<u64>,
-    pub release: Release,
+    /// See [`MemberStatus::ends_relays`](crate::observe::group::MemberStatus::ends_relays).
+    pub ends_relays: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +56,8 @@ pub(crate) struct PrimaryView {
     /// See [`GroupStatus::gateways`](crate::observe::group::GroupStatus::gateways).
     pub gateways: Vec<String>,
     pub window: Window,
+    /// The same window without the limit of `group-forwarding-time`.
+    pub unlimited_window: Window,
     pub own_id: u64,
     pub members: Vec<MemberView>,
 }
