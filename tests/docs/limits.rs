@@ -568,7 +568,7 @@ fn groups() -> Table {
             ),
             "Idle clients are closed. A second later, busy and blocked ones are closed after their outstanding replies. \
              Subscribers, and clients that track with `BCAST` or `REDIRECT`, count as those of the ordinary port. \
-             The clients that [a member with 0.5.0](upgrade.md#from-050) relays have no limit, except before an exit.",
+             Other clients that [a member with 0.5.0](upgrade.md#from-050) relays have no limit, except before an exit.",
         )
         .row(
             "time after a hand-over in which forwarded commands wait",
