@@ -167,9 +167,18 @@ LIMITS = {
     ),
     "redisson-late-pop": Limit(
         "redisson/cluster/pop",
-        "rolling-restart",
+        "failover|rolling-restart",
         source="As in redisson-redirected-pop. RedisExecutor uses up its retries while it waits for a connection.",
         remedy="Lower retryAttempts and retryDelay, and repeat after an error.",
+        finding="recovered late",
+        # A cluster needs the manual's six retries to find a new group.
+        ends_with_timeouts=False,
+    ),
+    "redisson-next-scan": Limit(
+        "redisson/cluster/.*",
+        "failover|rolling-restart",
+        source="As in redisson-redirected-pop. Commands wait for that scan, every 5 s, and up to 2 s more for a retry.",
+        remedy="Lower scanInterval and retryDelay.",
         finding="recovered late",
     ),
     "node-redis-refresh": Limit(
