@@ -41,6 +41,13 @@ LIMITS = {
         finding=r".*(rror (while reading|on connection)|Socket closed unexpectedly|end of stream|EOF|channel closed).*|leaked lock",
         ends_with_timeouts=False,
     ),
+    "phpredis-lost-command": Limit(
+        "phpredis/(primary|haproxy)/.*",
+        "failover|sentinel-failover|rolling-restart",
+        source="If it sees a close between its write and its read, it reconnects and waits without repeating the command.",
+        remedy="Set a read timeout, or a long group-forwarding-time.",
+        finding="did not recover",
+    ),
     "lettuce-frozen": Limit(
         "(spring|lettuce)/sentinel/.*",
         "freeze",
