@@ -128,17 +128,38 @@ fn a_group_is_shared_with_released_members() {
 #[test]
 #[ignore = "needs the released binary: run tests/upgrade/released.sh"]
 fn a_released_primary_port_delivers_every_reply_through_a_hand_over() {
-    relay_through_hand_over(false);
+    relay_through_hand_over(false, exit_beside_busy_client);
 }
 
 #[test]
 #[ignore = "needs the released binary: run tests/upgrade/released.sh"]
 fn a_released_primary_port_delivers_every_reply_after_its_removal() {
-    relay_through_hand_over(true);
+    relay_through_hand_over(true, exit_beside_busy_client);
 }
 
-/// Two upgraded members hand over, while the third relays a client.
-fn relay_through_hand_over(removes_relay: bool) {
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn a_released_primary_port_delivers_the_last_reply_of_a_former_primary() {
+    relay_through_hand_over(false, |client, members| {
+        const BYTES: usize = 16 << 20;
+        members[1].conn().ok(&format!("SETRANGE huge {} x", BYTES - 1));
+        client.send_raw(b"INCR last\r\nGET huge\r\n").unwrap();
+        assert_eq!(client.read().unwrap().int(), 1);
+        // The reply waits in the former primary, and its link is closed before the client reads on.
+        std::thread::sleep(Duration::from_millis(300));
+        members[0].signal(libc::SIGTERM);
+        std::thread::sleep(Duration::from_millis(400));
+        assert_eq!(client.read().unwrap().bytes().len(), BYTES);
+    });
+}
+
+fn exit_beside_busy_client(client: &mut Conn, members: &[Server; 3]) {
+    members[0].signal(libc::SIGTERM);
+    assert_answered_until_close(client, &members[1]);
+}
+
+/// Two upgraded members hand over, while the third relays clients. `exit` gets one of them, and stops the first member.
+fn relay_through_hand_over(removes_relay: bool, exit: fn(&mut Conn, &[Server; 3])) {
     const PIPELINE: i64 = 100;
     let ports = [free_port(), free_port(), free_port()];
     let primary_ports = ports.map(|port| port + 1);
@@ -176,13 +197,12 @@ fn relay_through_hand_over(removes_relay: bool) {
         relayed.send_raw(pair).unwrap();
     }
 
-    // The time limit holds for the member's own clients, and its exit closes the others between two commands.
+    // The time limit holds for the member's own clients.
     assert!(direct.closed());
     assert_eq!(Info::of(ports[2]).unwrap().text("group_state") == "removed", removes_relay);
     drop(relayed);
     prompt.ok("PING");
-    members[0].signal(libc::SIGTERM);
-    assert_answered_until_close(&mut prompt, &members[1]);
+    exit(&mut prompt, &members);
 }
 
 fn assert_answered_until_close(client: &mut Conn, successor: &Server) {

@@ -3,7 +3,6 @@
 use std::mem::replace;
 
 use crate::base::clock;
-use crate::config::Config;
 use crate::control::{Env, order_all};
 use crate::group::Orders;
 use crate::observe::group::{GroupStatus, MemberStatus};
@@ -22,18 +21,21 @@ pub(super) struct ClientFeed {
     has_handed_over: bool,
     /// When this member began to shut down.
     exit_ms: Option<u64>,
+    /// Whether a shard has links. An exit closes them before their last replies have arrived, so this then stays true.
+    has_links: bool,
 }
 
 impl ClientFeed {
     pub(super) fn publish(
         &mut self,
         io: &mut ShardIo,
-        config: &Config,
+        env: &Env,
         orders: &Orders,
         status: &GroupStatus,
         is_exiting: bool,
     ) {
-        let now_ms = clock::steady_ms();
+        let (config, now_ms) = (&env.config, clock::steady_ms());
+        self.has_links = env.shared.has_forwarded_clients() || is_exiting && self.has_links;
         self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
         let PrimaryView { mut window, mut unlimited_window, .. } = self.published;
         let has_just_handed_over =
@@ -80,9 +82,9 @@ impl ClientFeed {
     }
 
     /// Whether clients may still need this member to reach its successor.
-    pub(super) fn is_forwarding(&self, env: &Env) -> bool {
+    pub(super) fn is_forwarding(&self) -> bool {
         let view = &self.published;
-        let window = if env.shared.has_forwarded_clients() { view.unlimited_window } else { view.window };
+        let window = if self.has_links { view.unlimited_window } else { view.window };
         view.primary.is_some() && clock::steady_ms() < window.deadline_ms() + LAST_REPLIES_MS
     }
 
