@@ -21,8 +21,8 @@ pub(super) struct ClientFeed {
     has_handed_over: bool,
     /// When this member began to shut down.
     exit_ms: Option<u64>,
-    /// Whether a shard has links. An exit closes them before their last replies have arrived, so this then stays true.
-    has_links: bool,
+    /// An exit closes the shards' links before their clients have received the last replies.
+    had_links_in_exit: bool,
 }
 
 impl ClientFeed {
@@ -35,7 +35,7 @@ impl ClientFeed {
         is_exiting: bool,
     ) {
         let (config, now_ms) = (&env.config, clock::steady_ms());
-        self.has_links = env.shared.has_forwarded_clients() || is_exiting && self.has_links;
+        self.had_links_in_exit = is_exiting && (self.had_links_in_exit || env.shared.has_forwarded_clients());
         self.exit_ms = is_exiting.then(|| self.exit_ms.unwrap_or(now_ms));
         let PrimaryView { mut window, mut unlimited_window, .. } = self.published;
         let has_just_handed_over =
@@ -82,9 +82,10 @@ impl ClientFeed {
     }
 
     /// Whether clients may still need this member to reach its successor.
-    pub(super) fn is_forwarding(&self) -> bool {
+    pub(super) fn is_forwarding(&self, env: &Env) -> bool {
         let view = &self.published;
-        let window = if self.has_links { view.unlimited_window } else { view.window };
+        let has_links = self.had_links_in_exit || env.shared.has_forwarded_clients();
+        let window = if has_links { view.unlimited_window } else { view.window };
         view.primary.is_some() && clock::steady_ms() < window.deadline_ms() + LAST_REPLIES_MS
     }
 

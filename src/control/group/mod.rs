@@ -274,7 +274,7 @@ impl GroupSide {
         self.needs_step = true;
         self.machine.begin_exit(hands_over);
         !self.machine.may_exit()
-            || hands_over && (self.clients.is_forwarding() || self.clients.awaits_relayed_clients(env))
+            || hands_over && (self.clients.is_forwarding(env) || self.clients.awaits_relayed_clients(env))
     }
 
     pub(super) fn cancel_exit(&mut self) {
@@ -385,7 +385,8 @@ impl ControlExecutor {
         }
         if self.shutdown.is_pending()
             && machine.may_exit()
-            && !(group.clients.is_forwarding() && self.shutdown.lingers_for(self.env.shared.unfinished_client_count()))
+            && !(group.clients.is_forwarding(&self.env)
+                && self.shutdown.lingers_for(self.env.shared.unfinished_client_count()))
             && !(group.clients.awaits_relayed_clients(&self.env) && self.shutdown.may_linger())
             && self.group_cluster.as_mut().is_none_or(|cluster| cluster.may_exit(now_ms))
             && self.shutdown.end_hand_over()
