@@ -50,7 +50,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--ordinary", action="store_true", help="use Sentinels and a cluster bus, as with Redis")
     parser.add_argument("--directive", action="append", default=[], metavar="LINE", help="configure every node")
     parser.add_argument("--pace", type=int, default=200, metavar="MS", help="the pause between a cell's commands")
-    parser.add_argument("--patience", type=float, default=4, metavar="SECONDS", help="wait this long beyond a limit")
+    # Redisson can need 15 s after a cut-off, which must not look like a hang.
+    parser.add_argument("--patience", type=float, default=12, metavar="SECONDS", help="wait this long beyond a limit")
     parser.add_argument("--logs", type=Path, metavar="FOLDER", help="keep the logs of servers and clients")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
