@@ -49,7 +49,8 @@ impl CutRequest {
             false => BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone(), walks: Default::default() },
         };
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
-            let at = if executor.replica.is_stream_paused() && executor.roles.is_replica(&executor.replica) {
+            let follows = executor.roles.is_replica(&executor.replica) && !executor.roles.awaits_demotion();
+            let at = if follows && executor.replica.is_stream_paused() {
                 let offset = executor.primary.machine.stream().offset();
                 CutAt::Offset { offset, db: executor.replica.stream.database().into() }
             } else {
@@ -74,8 +75,8 @@ impl ControlExecutor {
     /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until the shards have
     /// applied all commands already sent to them.
     pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: SnapshotStartedCallback) {
-        // A node that has just loaded its files may become a replica before the cut.
-        if self.roles.is_replica(&self.replica) || self.barriers.ending_load().is_some() {
+        // A node that is changing its role, or has just loaded its files, may follow a primary by the time of the cut.
+        if self.roles.is_replica(&self.replica) || self.roles.is_changing() {
             let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {
                 then(executor, io, cut);
                 executor.release_stream(io);

@@ -415,3 +415,62 @@ fn a_save_whose_cancellation_was_confirmed_never_replaces_the_file() {
     }
     assert_eq!(node.info().text("rdb_last_bgsave_status"), "ok");
 }
+
+/// A partial resync repeats no SELECT, so the files must name the stream's database.
+#[test]
+fn a_snapshot_during_a_change_of_primary_keeps_the_database_of_the_stream() {
+    for (appendonly, snapshot) in [("yes", "BGREWRITEAOF"), ("no", "BGSAVE")] {
+        let primary = Node::start(Kind::Basalt(1), &[]);
+        let port = primary.port.to_string();
+        let directives = [("appendonly", appendonly), ("replicaof", &format!("127.0.0.1 {port}"))];
+        let mut replica = Node::start(Kind::Basalt(2), &directives);
+        let wait_idle = |replica: &Node| {
+            wait_synced(&primary, &[replica]);
+            let activities = ["aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"];
+            wait_until("no snapshot runs", || activities.iter().all(|field| replica.info().number(field) == 0));
+        };
+        let mut writer = primary.conn();
+        writer.ok("SELECT 5");
+        for round in 0..15 {
+            wait_idle(&replica);
+            writer.ok("INCR count");
+            wait_idle(&replica);
+            let (mut changing, mut saving) = (replica.conn(), replica.conn());
+            changing.send(&["REPLICAOF", "localhost", &port]).unwrap();
+            std::thread::sleep(Duration::from_micros(20 * round));
+            saving.ok(snapshot);
+            assert!(!changing.read().unwrap().is_error());
+            wait_idle(&replica);
+            writer.ok("INCR count");
+            wait_idle(&replica);
+            replica.kill();
+            replica.restart();
+            wait_loaded(&replica);
+            wait_idle(&replica);
+            let mut reader = replica.conn();
+            assert_eq!(reader.ok("DBSIZE").int(), 0, "{snapshot} in round {round}");
+            reader.ok("SELECT 5");
+            assert_eq!(reader.ok("GET count").text(), (2 * round + 2).to_string());
+        }
+    }
+}
+
+#[test]
+fn a_write_after_a_rewrite_does_not_go_to_the_last_database_of_the_loaded_file() {
+    let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);
+    let restart = |node: &mut Node| {
+        node.stop();
+        node.restart();
+        wait_loaded(node);
+        node.conn()
+    };
+    let mut conn = node.conn();
+    conn.ok("SELECT 5");
+    conn.ok("SET other 1");
+    let mut conn = restart(&mut node);
+    conn.ok("SET before 1");
+    conn.ok("BGREWRITEAOF");
+    wait_until("the rewrite has ended", || node.info().number("aof_rewrite_in_progress") == 0);
+    conn.ok("SET after 1");
+    assert_eq!(restart(&mut node).ok("EXISTS before after").int(), 2);
+}

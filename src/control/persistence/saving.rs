@@ -22,7 +22,6 @@ use crate::config::Config;
 use crate::control::cut::{Cut, CutRequest};
 use crate::control::replication::primary::io::PrimarySide;
 use crate::control::{ControlExecutor, Env, order_all};
-use crate::journal::stream::CutAt;
 use crate::persistence::append_only::manifest_name;
 use crate::persistence::schedule::Retry;
 use crate::persistence::{Cancellation, Destination, SnapshotFile, Syncs};
@@ -385,10 +384,9 @@ impl ControlExecutor {
     /// Continues the save once the replication offset of the snapshot is known.
     pub(in crate::control) fn on_save_cut_offset(&mut self, io: &mut ShardIo, offset: u64) {
         let Some(saving) = &self.files.saving else { return };
-        let db = match &saving.cut {
-            Some(Cut { at: CutAt::Offset { db, .. }, .. }) => *db,
-            _ => 0,
-        };
+        // A node without a primary may yet resume its last stream, which then repeats no SELECT. Its own writes begin
+        // with one.
+        let db = self.replica.stream.database().into();
         if saving.purpose == Purpose::Base {
             let id = self.primary.machine.stream().history().id().to_owned();
             self.files.cut_log(&id, offset, db);
