@@ -422,8 +422,8 @@ fn a_snapshot_during_a_change_of_primary_keeps_the_database_of_the_stream() {
     for (appendonly, snapshot) in [("yes", "BGREWRITEAOF"), ("no", "BGSAVE")] {
         let primary = Node::start(Kind::Basalt(1), &[]);
         let port = primary.port.to_string();
-        let directives = [("appendonly", appendonly), ("replicaof", &format!("127.0.0.1 {port}"))];
-        let mut replica = Node::start(Kind::Basalt(2), &directives);
+        let address = format!("127.0.0.1 {port}");
+        let mut replica = Node::start(Kind::Basalt(2), &[("appendonly", appendonly), ("replicaof", &address)]);
         let wait_idle = |replica: &Node| {
             wait_synced(&primary, &[replica]);
             let activities = ["aof_rewrite_in_progress", "aof_rewrite_scheduled", "rdb_bgsave_in_progress"];
