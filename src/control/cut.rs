@@ -49,8 +49,7 @@ impl CutRequest {
             false => BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone(), walks: Default::default() },
         };
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
-            let follows = executor.roles.is_replica(&executor.replica) && !executor.roles.awaits_demotion();
-            let at = if follows && executor.replica.is_stream_paused() {
+            let at = if executor.roles.follows_at(&executor.replica, number) {
                 let offset = executor.primary.machine.stream().offset();
                 CutAt::Offset { offset, db: executor.replica.stream.database().into() }
             } else {
@@ -72,21 +71,16 @@ impl CutRequest {
 }
 
 impl ControlExecutor {
-    /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until the shards have
-    /// applied all commands already sent to them.
+    /// Starts a snapshot on all shards. It first pauses the stream from a primary, and waits until the shards have
+    /// applied all commands already sent to them. Even a primary may have such a stream by the time of the cut.
     pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: SnapshotStartedCallback) {
-        // A node that is changing its role, or has just loaded its files, may follow a primary by the time of the cut.
-        if self.roles.is_replica(&self.replica) || self.roles.is_changing() {
-            let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {
-                then(executor, io, cut);
-                executor.release_stream(io);
-            });
-            self.hold_stream(
-                io,
-                Box::new(move |executor, io| request.queue(io, &executor.env.config, &mut executor.barriers, then)),
-            );
-        } else {
-            request.queue(io, &self.env.config, &mut self.barriers, then);
-        }
+        let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {
+            then(executor, io, cut);
+            executor.release_stream(io);
+        });
+        self.hold_stream(
+            io,
+            Box::new(move |executor, io| request.queue(io, &executor.env.config, &mut executor.barriers, then)),
+        );
     }
 }

@@ -28,6 +28,8 @@ pub(super) struct Roles {
     queued: Option<VecDeque<RoleChange>>,
     /// The primary to follow once all of this node's own writes are in its replication stream.
     next_target: Option<PrimaryAddress>,
+    /// The number of the first journal batch after the shards last took the role of a replica.
+    demoted_number: u64,
 }
 
 impl Roles {
@@ -39,6 +41,11 @@ impl Roles {
     /// Whether the node follows a primary or is about to.
     pub(super) fn is_replica(&self, replica: &ReplicaSide) -> bool {
         self.target(replica).is_some()
+    }
+
+    /// Whether the node follows a primary, and made no writes of its own from journal batch `number` on.
+    pub(super) fn follows_at(&self, replica: &ReplicaSide, number: u64) -> bool {
+        replica.target().is_some() && number >= self.demoted_number
     }
 
     pub(super) fn is_changing(&self) -> bool {
@@ -88,7 +95,7 @@ impl ControlExecutor {
     pub(super) fn change_role(&mut self, io: &mut ShardIo, target: Option<PrimaryAddress>, number: u64) {
         match target {
             Some(target) => {
-                self.roles.next_target = Some(target);
+                (self.roles.next_target, self.roles.demoted_number) = (Some(target), number);
                 self.drive_primary(io, PrimaryEvent::Demoted { number });
             }
             None => {

@@ -1,6 +1,7 @@
 //! Overlapping persistence operations: enabling, disabling, moving and requesting files while others are being written,
 //! and shutting down meanwhile.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::common::{Conn, Kind, Node, info_number, is_test_build, seed, skip, wait_until};
@@ -456,7 +457,7 @@ fn a_snapshot_during_a_change_of_primary_keeps_the_database_of_the_stream() {
 }
 
 #[test]
-fn a_write_after_a_rewrite_does_not_go_to_the_last_database_of_the_loaded_file() {
+fn a_primarys_rewrite_forgets_the_last_database_of_the_loaded_file() {
     let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);
     let restart = |node: &mut Node| {
         node.stop();
@@ -468,9 +469,71 @@ fn a_write_after_a_rewrite_does_not_go_to_the_last_database_of_the_loaded_file()
     conn.ok("SELECT 5");
     conn.ok("SET other 1");
     let mut conn = restart(&mut node);
+    conn.ok("FLUSHALL");
     conn.ok("SET before 1");
     conn.ok("BGREWRITEAOF");
     wait_until("the rewrite has ended", || node.info().number("aof_rewrite_in_progress") == 0);
     conn.ok("SET after 1");
+    node.write_file(&format!("{}databases 1\n", node.config_file()));
     assert_eq!(restart(&mut node).ok("EXISTS before after").int(), 2);
+}
+
+#[test]
+fn a_replica_that_starts_its_append_only_file_from_a_snapshot_keeps_the_database_of_the_stream() {
+    let primary = Node::start(Kind::Basalt(1), &[]);
+    let mut replica = Node::start(Kind::Basalt(2), &[("replicaof", &format!("127.0.0.1 {}", primary.port))]);
+    wait_link_up(&replica);
+    let mut writer = primary.conn();
+    writer.ok("SELECT 5");
+    writer.ok("INCR count");
+    wait_synced(&primary, &[&replica]);
+    replica.conn().ok("SAVE");
+    replica.stop();
+    writer.ok("INCR count");
+    replica.write_file(&format!("{}appendonly yes\n", replica.config_file()));
+    replica.restart();
+    wait_loaded(&replica);
+    wait_synced(&primary, &[&replica]);
+    assert_eq!(replica.conn().ok("DBSIZE").int(), 0);
+}
+
+/// A busy script delays the rewrite's cut until the node has been demoted, and receives its successor's writes.
+#[test]
+fn a_rewrite_that_begins_before_a_demotion_loses_no_write_of_the_successor() {
+    const BUSY: &str = "redis.call('GET', KEYS[1]) local began = redis.call('TIME') \
+        repeat local now = redis.call('TIME') until (now[1] - began[1]) * 1e6 + now[2] - began[2] > 70000";
+    for round in 0..6 {
+        let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes"), ("busy-reply-threshold", "20")]);
+        let successor = Node::start(Kind::Basalt(2), &[]);
+        successor.replicate(node.port);
+        wait_synced(&node, &[&successor]);
+        successor.promote();
+        let is_over = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut writer = successor.conn();
+                // The count is limited, so that a failure below cannot hang the test.
+                for _ in (0..20_000).take_while(|_| !is_over.load(Relaxed)) {
+                    writer.send_raw(&b"INCR count\r\n".repeat(10)).unwrap();
+                    (0..10).for_each(|_| drop(writer.read().unwrap()));
+                }
+            });
+            let [mut running, mut saving] = [(); 2].map(|()| node.conn());
+            running.send(&["EVAL", BUSY, "1", "key"]).unwrap();
+            std::thread::sleep(Duration::from_millis(45));
+            saving.send(&["BGREWRITEAOF"]).unwrap();
+            assert!(!running.read().unwrap().is_error());
+            let demotion = format!("REPLICAOF 127.0.0.1 {}", successor.port);
+            wait_until("the node is demoted", || !running.cmd(&demotion).is_error());
+            saving.read().unwrap();
+            wait_until("the rewrite has ended", || node.info().number("aof_rewrite_in_progress") == 0);
+            is_over.store(true, Relaxed);
+        });
+        wait_synced(&successor, &[&node]);
+        wait_until("no rewrite runs", || node.info().number("aof_rewrite_in_progress") == 0);
+        node.stop();
+        node.restart();
+        wait_loaded(&node);
+        assert_eq!(node.conn().ok("GET count"), successor.conn().ok("GET count"), "round {round}");
+    }
 }

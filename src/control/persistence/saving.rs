@@ -384,9 +384,8 @@ impl ControlExecutor {
     /// Continues the save once the replication offset of the snapshot is known.
     pub(in crate::control) fn on_save_cut_offset(&mut self, io: &mut ShardIo, offset: u64) {
         let Some(saving) = &self.files.saving else { return };
-        // A node without a primary may yet resume its last stream, which then repeats no SELECT. Its own writes begin
-        // with one.
-        let db = self.replica.stream.database().into();
+        // A primary's next write begins with a SELECT. A partial resync has none, also after a change of primary.
+        let db = if self.primary.machine.is_primary() { 0 } else { self.replica.stream.database().into() };
         if saving.purpose == Purpose::Base {
             let id = self.primary.machine.stream().history().id().to_owned();
             self.files.cut_log(&id, offset, db);

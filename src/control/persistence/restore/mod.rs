@@ -349,7 +349,12 @@ impl ControlExecutor {
         let end = end_without_zeros(file, restore.read, restore.part.len);
         restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.exit_on_read_error(&error)) };
         let stream = self.primary.machine.stream();
-        let database = placed.as_ref().map_or(0, |placed| placed.db);
+        let database = match &placed {
+            Some(placed) => placed.db,
+            // An empty file keeps the position of the data before it.
+            None if restore.has_position => self.replica.stream.database(),
+            None => 0,
+        };
         if let Some(SnapshotPosition { id, offset, .. }) = placed {
             let continues = restore.has_position && stream.offset() == offset;
             restore.has_position = true;

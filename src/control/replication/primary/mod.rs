@@ -428,6 +428,10 @@ impl Primary {
         self.role != Role::Primary || self.stands_still() || !self.waits.is_empty()
     }
 
+    pub(crate) fn is_primary(&self) -> bool {
+        self.role == Role::Primary
+    }
+
     fn demote(&mut self, number: u64, now_ms: u64) {
         self.role = Role::Leaving { number };
         // This node's data may be replaced by its new primary's, so replicas that are still syncing must retry later.
