@@ -55,6 +55,11 @@ impl ShutdownState {
         self.pending.is_some()
     }
 
+    /// Whether a replica has stopped applying its stream, to write its final files.
+    pub(super) fn holds_stream(&self) -> bool {
+        self.pending.as_ref().is_some_and(|ending| ending.holds_stream)
+    }
+
     /// Whether the next completed snapshot is the final one.
     pub(super) fn awaits_final_snapshot(&self) -> bool {
         self.pending.as_ref().is_some_and(|ending| ending.saves)

@@ -13,6 +13,9 @@ use crate::replication::support::{Load, Mix, wait_link_up, wait_synced};
 const SLOW_SAVE: &str = "CONFIG SET rdb-key-save-delay 2000";
 /// Makes a snapshot last until it is cancelled.
 const ENDLESS_SAVE: &str = "CONFIG SET rdb-key-save-delay 1000000000";
+/// Holds its key for 70 ms, which delays the cut of a snapshot.
+const SLOW_SCRIPT: &str = "redis.call('GET', KEYS[1]) local began = redis.call('TIME') \
+    repeat local now = redis.call('TIME') until (now[1] - began[1]) * 1e6 + now[2] - began[2] > 70000";
 const NOTHING_TO_CANCEL: &str = "ERR Background saving is currently not in progress or scheduled";
 const SAVED: (&str, &str) = ("save", "10000 100000000");
 
@@ -500,8 +503,6 @@ fn a_replica_that_starts_its_append_only_file_from_a_snapshot_keeps_the_database
 /// A busy script delays the rewrite's cut until the node has been demoted, and receives its successor's writes.
 #[test]
 fn a_rewrite_that_begins_before_a_demotion_loses_no_write_of_the_successor() {
-    const BUSY: &str = "redis.call('GET', KEYS[1]) local began = redis.call('TIME') \
-        repeat local now = redis.call('TIME') until (now[1] - began[1]) * 1e6 + now[2] - began[2] > 70000";
     for round in 0..6 {
         let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes"), ("busy-reply-threshold", "20")]);
         let successor = Node::start(Kind::Basalt(2), &[]);
@@ -519,7 +520,7 @@ fn a_rewrite_that_begins_before_a_demotion_loses_no_write_of_the_successor() {
                 }
             });
             let [mut running, mut saving] = [(); 2].map(|()| node.conn());
-            running.send(&["EVAL", BUSY, "1", "key"]).unwrap();
+            running.send(&["EVAL", SLOW_SCRIPT, "1", "key"]).unwrap();
             std::thread::sleep(Duration::from_millis(45));
             saving.send(&["BGREWRITEAOF"]).unwrap();
             assert!(!running.read().unwrap().is_error());
@@ -535,5 +536,21 @@ fn a_rewrite_that_begins_before_a_demotion_loses_no_write_of_the_successor() {
         node.restart();
         wait_loaded(&node);
         assert_eq!(node.conn().ok("GET count"), successor.conn().ok("GET count"), "round {round}");
+    }
+}
+
+#[test]
+fn a_reload_succeeds_before_the_cut_of_a_cancelled_snapshot() {
+    let node = Node::start(Kind::Basalt(2), &[]);
+    // The commands must run beside the script, so every pair of shards gets a turn.
+    for key in ["a", "b", "b", "a"] {
+        let [mut running, mut reloading] = [(); 2].map(|()| node.conn());
+        reloading.ok("SET kept 1");
+        running.send(&["EVAL", SLOW_SCRIPT, "1", key]).unwrap();
+        std::thread::sleep(Duration::from_millis(10));
+        reloading.send_raw(b"CONFIG SET appendonly yes\r\nCONFIG SET appendonly no\r\nDEBUG RELOAD\r\n").unwrap();
+        (0..3).for_each(|_| assert_eq!(reloading.read().unwrap().text(), "OK"));
+        assert_eq!(reloading.ok("GET kept").text(), "1");
+        running.read().unwrap();
     }
 }

@@ -102,6 +102,8 @@ pub(crate) struct Files {
     /// Whether a save of `dump.rdb` is scheduled to start as soon as possible.
     is_save_scheduled: bool,
     is_rewrite_scheduled: bool,
+    /// Whether DEBUG RELOAD has paused writes, or is about to.
+    is_reloading: bool,
     /// The end of the last successful save.
     saved_at: Option<Instant>,
     /// The number of saves that have succeeded or failed. CONFIG RESETSTAT leaves it.

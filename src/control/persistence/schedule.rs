@@ -184,9 +184,10 @@ impl ControlExecutor {
         if !reloads {
             return self.begin_saving(io, Purpose::Rdb, Some(answer));
         }
-        if self.replica.is_stream_paused() {
+        if self.files.is_reloading || self.shutdown.holds_stream() {
             return answer.send(io, Err(Error::text("ERR The node is busy, try again")));
         }
+        self.files.is_reloading = true;
         // Pause writes, because any made between the snapshot and its loading would be lost.
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, _| {
             let begin = move |executor: &mut ControlExecutor, io: &mut ShardIo| {
@@ -208,6 +209,7 @@ impl ControlExecutor {
 
     /// Resumes the writes that DEBUG RELOAD paused.
     pub(super) fn end_reloading(&mut self, io: &mut ShardIo) {
+        self.files.is_reloading = false;
         self.release_stream(io);
         self.barriers.resume_writes(io, WritePauseReason::Reload);
     }
