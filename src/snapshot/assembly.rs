@@ -341,8 +341,7 @@ fn rdb_head(
 }
 
 /// Returns an RDB file without keys for the given stream position.
-pub(crate) fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> Vec<u8> {
-    let position = StreamPosition { db: 0, replication_id, offset };
+pub(crate) fn empty_rdb(header: &SnapshotHeader, position: StreamPosition<'_>) -> Vec<u8> {
     let (writer, mut bytes) = rdb_head(Dialect::Redis, header, Some(position), false, true);
     bytes.extend(writer.finish());
     bytes

@@ -1,6 +1,7 @@
 //! A full sync beside writers and background saves, and its progress.
 
 use crate::common::{Conn, Kind, Node, wait_until};
+use crate::replication::support::fake::take_snapshot_with;
 use crate::replication::support::{in_parallel, wait_link_up, wait_synced};
 
 /// Makes a snapshot stand still after each shard's first chunk.
@@ -259,4 +260,19 @@ fn a_full_cache_of_large_values_evicts_no_more_during_a_sync() {
     assert!((1..20).contains(&primary.info().number("evicted_keys")));
     assert!(replica.log().contains("keys loaded: 40,"), "{}", replica.log());
     wait_until("the values are freed", || primary.info().number("mem_not_counted_for_evict") < 4 << 20);
+}
+
+/// A replica passes its stream on unchanged, so no SELECT follows the snapshot.
+#[test]
+fn a_replicas_snapshot_without_keys_names_the_database_of_the_stream() {
+    let [primary, replica] = [(); 2].map(|()| Node::start(Kind::Basalt(2), &[]));
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    let mut writer = primary.conn();
+    writer.ok("SELECT 5");
+    writer.ok("SET unwanted 1");
+    wait_synced(&primary, &[&replica]);
+    let snapshot = take_snapshot_with(replica.port, "rdb-filter-only functions").unwrap();
+    let has = |bytes: &[u8]| snapshot.windows(bytes.len()).any(|window| window == bytes);
+    assert!(has(b"repl-stream-db\xc0\x05") && !has(b"unwanted"), "{}", snapshot.escape_ascii());
 }

@@ -23,6 +23,7 @@ use crate::persistence::checksums::{Checksum, part_head};
 use crate::persistence::manifest::Manifest;
 use crate::persistence::verify::{self, Scope};
 use crate::persistence::{AppendOnly, Disk, Kind, Lock, Part, leftovers, side_files};
+use crate::rdb::StreamPosition;
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
 use crate::types::byte_text;
@@ -137,7 +138,7 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     }
     if config.appendonly {
         let header = SnapshotHeader { unix_s: clock::unix_ms() / 1000, ..SnapshotHeader::default() };
-        let base = empty_rdb(&header, id, 0);
+        let base = empty_rdb(&header, StreamPosition { db: 0, replication_id: id, offset: 0 });
         let head = part_head(&position_annotation(id, 0, 0), None);
         let created = AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &head);
         found.files = Some(created.map_err(|error| error.to_string())?);

@@ -67,7 +67,8 @@ impl Primary {
         };
         let history = self.stream.history().id();
         self.links.values_mut().for_each(|link| super::repair::announce(link, &mut self.header, offset));
-        snapshot.begin(&self.header, Some(StreamPosition { db: db.into(), replication_id: history, offset }));
+        let position = StreamPosition { db: db.into(), replication_id: history, offset };
+        snapshot.begin(&self.header, Some(position));
         if snapshot.delivery == Delivery::Spool {
             self.actions.push(Action::SpoolOpen { spool: snapshot.id });
         }
@@ -83,7 +84,7 @@ impl Primary {
                 link.position = Some(offset);
             }
             if link.handshake.capabilities.filtered {
-                reply_empty(link, &self.header, history, offset);
+                reply_empty(link, &self.header, position);
             } else if let Delivery::Direct { mark } = &snapshot.delivery {
                 link.reply(&format!("$EOF:{mark}\r\n"));
                 link.phase = Phase::Snapshot { taken: 0 };

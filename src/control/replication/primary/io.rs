@@ -360,6 +360,7 @@ impl ControlExecutor {
     /// Accepts a replica's connection that a shard has handed over.
     pub(crate) fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
         self.primary.machine.may_have_local_writes = self.replica.may_have_local_writes;
+        self.primary.machine.upstream_database = self.replica.stream.database();
         let link = handover.client_id;
         let (joined, rest) = self.primary.accept(io, &self.env, handover);
         self.drive_primary(io, joined);

@@ -9,6 +9,7 @@ use super::screen::Screen;
 use super::{LinkId, Primary, ReplicaHandshake, Role};
 use crate::base::random::random_hex;
 use crate::journal::history::{NO_ID, Refusal};
+use crate::rdb::StreamPosition;
 use crate::resp::OwnedArgs;
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::empty_rdb;
@@ -163,7 +164,9 @@ impl Primary {
         if !link.uses_sync {
             link.reply(&format!("+FULLRESYNC {id} {offset}\r\n"));
         }
-        reply_empty(link, &self.header, id, offset);
+        // Only a primary can add a SELECT to its stream.
+        let db = if self.is_primary() { 0 } else { self.upstream_database.into() };
+        reply_empty(link, &self.header, StreamPosition { db, replication_id: id, offset });
         if link.handshake.capabilities.rdb_only {
             link.phase = Phase::Leaving;
         } else {
@@ -203,10 +206,10 @@ impl Primary {
 }
 
 /// Sends a snapshot without keys for the given stream position.
-pub(super) fn reply_empty(link: &mut Link, header: &SnapshotHeader, replication_id: &str, offset: u64) {
+pub(super) fn reply_empty(link: &mut Link, header: &SnapshotHeader, position: StreamPosition<'_>) {
     let mark = random_hex();
     link.reply(&format!("$EOF:{mark}\r\n"));
-    link.reply_bytes(&empty_rdb(header, replication_id, offset));
+    link.reply_bytes(&empty_rdb(header, position));
     link.reply(&mark);
     link.phase = Phase::Loading;
 }

@@ -139,6 +139,8 @@ pub(crate) struct Primary {
     pub next_epoch: Option<Epoch>,
     /// Whether the data may have writes that no stream shows. It is updated before a replica joins.
     may_have_local_writes: bool,
+    /// The database that the stream from this node's own primary has selected. It is updated before a replica joins.
+    upstream_database: u16,
     /// While this node catches up with its own primary: the offset at which it will have caught up.
     pub catch_up_offset: Option<u64>,
     failover: Failover,
@@ -188,6 +190,7 @@ impl Primary {
             is_paused: false,
             next_epoch: None,
             may_have_local_writes: false,
+            upstream_database: 0,
             catch_up_offset: None,
             failover: Failover::None,
             successor: None,
