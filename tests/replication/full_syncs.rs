@@ -276,3 +276,19 @@ fn a_replicas_snapshot_without_keys_names_the_database_of_the_stream() {
     let has = |bytes: &[u8]| snapshot.windows(bytes.len()).any(|window| window == bytes);
     assert!(has(b"repl-stream-db\xc0\x05") && !has(b"unwanted"), "{}", snapshot.escape_ascii());
 }
+
+/// A write from before the first full sync has offset 0, like a replica that has loaded nothing yet.
+#[test]
+fn a_write_in_the_first_snapshot_counts_only_once_the_replica_acknowledges() {
+    let primary = primary_with(1, &[("repl-diskless-sync-delay", "0"), ("repl-ping-replica-period", "600")]);
+    let mut writer = primary.conn();
+    writer.ok("SET early 1");
+    let mut replica = ask_for_sync(&primary);
+    wait_for_field(&primary, "connected_slaves", 1);
+    wait_until("the snapshot is sent", || primary.info().text("slave0").contains("state=online"));
+    assert_eq!(primary.conn().ok("WAIT 1 0").int(), 1, "this client has written nothing");
+    assert_eq!(writer.ok("WAIT 1 50").int(), 0);
+    assert_eq!(writer.ok("WAITAOF 0 1 50").items()[1].int(), 0);
+    replica.send(&["REPLCONF", "ACK", "1000"]).unwrap();
+    assert_eq!(writer.ok("WAIT 1 0").int(), 1);
+}

@@ -79,8 +79,8 @@ impl Absences {
 /// Returns the offset from which a replica would resume after a lost link or a restart. Members report theirs in beacons.
 fn resume_offset(link: &Link) -> Option<u64> {
     let is_known = link.handshake.capabilities.listening_port > 0 && !link.uses_sync && link.member().is_none();
-    let offset = if link.fsynced > 0 { link.ack.min(link.fsynced) } else { link.ack };
-    (is_known && link.is_online()).then_some(offset)
+    let offset = if link.fsynced > Some(0) { link.ack.min(link.fsynced) } else { link.ack };
+    (is_known && link.is_online()).then_some(offset.unwrap_or(0))
 }
 
 impl Primary {
@@ -93,7 +93,8 @@ impl Primary {
         let unacknowledged = |link: &Link| {
             let max_bytes = if now_ms - link.ack_ms < ACK_OVERDUE_MS { MAX_UNACKNOWLEDGED_BYTES } else { u64::MAX };
             // A replica acknowledges nothing while it loads, and may lack all that is still kept.
-            let offset = resume_offset(link).map(|offset| if link.ack == 0 { backlog.start() } else { offset })?;
+            let offset =
+                resume_offset(link).map(|offset| if link.ack <= Some(0) { backlog.start() } else { offset })?;
             Some(offset.max(link.position?.saturating_sub(max_bytes)))
         };
         let links = self.links.values().filter(|_| self.settings.backlog_grows).filter_map(unacknowledged);
@@ -164,7 +165,10 @@ impl Primary {
         *affordable_bytes = headroom.half() as u64;
         for link in self.links.values().filter(|link| link.phase == Phase::Online) {
             let who = Absentee::Replica(link.display());
-            if reservations.get(&who).is_some_and(|kept| link.ack_ms > kept.since_ms && link.ack >= kept.offset) {
+            if reservations
+                .get(&who)
+                .is_some_and(|kept| link.ack_ms > kept.since_ms && link.ack.unwrap_or(0) >= kept.offset)
+            {
                 reservations.remove(&who);
             }
         }

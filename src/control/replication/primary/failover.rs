@@ -172,7 +172,7 @@ impl Primary {
         if !force && !self.links.values().any(|link| wanted(&link)) {
             return self.end_failover("Replica has lost a write that it could not apply");
         }
-        let has_all = |link: &&Link| link.is_online() && link.ack == end && link.ip().is_some();
+        let has_all = |link: &&Link| link.is_online() && link.ack == Some(end) && link.ip().is_some();
         let Some(replica) = self.links.values().filter(wanted).find(has_all) else { return };
         let to = (replica.ip().unwrap_or_default(), i64::from(replica.handshake.capabilities.listening_port));
         info!("Failover target {}:{} is synced, failing over.", to.0, to.1);

@@ -116,8 +116,10 @@ pub(super) struct Link {
     /// The offset up to which the stream has been queued for sending. The backlog keeps all later bytes. `None` until
     /// the replica's starting offset is known.
     pub position: Option<u64>,
-    pub ack: u64,
-    pub fsynced: u64,
+    /// The highest offsets that the replica has reported as applied, and as synced to disk. Having reported 0 matters:
+    /// writes from before the stream began have that offset.
+    pub ack: Option<u64>,
+    pub fsynced: Option<u64>,
     /// The lag from an absence that the replica has yet to make up. It counts towards no limit.
     pub missed_bytes: u64,
     /// For a member of the group: its last report for GROUP VERIFY.
@@ -162,8 +164,8 @@ impl Link {
             phase: Phase::Waiting { since_ms: now_ms },
             uses_sync: old,
             position: None,
-            ack: 0,
-            fsynced: 0,
+            ack: None,
+            fsynced: None,
             missed_bytes: 0,
             verify_report: None,
             screen: None,
@@ -242,7 +244,7 @@ impl Link {
                 Phase::Snapshot { .. } | Phase::File { .. } => ReplicaState::Sending,
                 Phase::Loading | Phase::Online => ReplicaState::Online,
             },
-            offset: self.ack,
+            offset: self.ack.unwrap_or(0),
             transfer: None,
             lag_s: self.lag_s(now_ms),
             peer: self.handshake.peer,

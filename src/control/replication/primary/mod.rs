@@ -506,8 +506,8 @@ impl Primary {
                 true
             }
             ReplicaCommand::Ack { offset, fsynced } => {
-                link.ack = link.ack.max(offset);
-                link.fsynced = link.fsynced.max(fsynced.unwrap_or(0));
+                link.ack = link.ack.max(Some(offset));
+                link.fsynced = link.fsynced.max(fsynced);
                 link.ack_ms = now_ms;
                 if link.phase == Phase::Loading {
                     link.phase = Phase::Online;

@@ -20,6 +20,8 @@ struct Wait {
     replicas: Option<usize>,
     place: Durability,
     target: Target,
+    /// Whether the wait confirms a client's write. If so, a replica that has reported no offset does not count as 0.
+    needs_report: bool,
     deadline_ms: Option<u64>,
 }
 
@@ -56,11 +58,12 @@ impl Primary {
             self.actions.push(Action::Answer { who, acknowledged: None });
             return;
         }
+        let needs_report = replicas.is_some() && matches!(target, WaitFor::Number(_));
         let target = match target {
             WaitFor::Nothing => Target::Offset(0),
             WaitFor::Number(number) => Target::Number(number),
         };
-        self.waits.0.push(Wait { who, replicas, place, target, deadline_ms });
+        self.waits.0.push(Wait { who, replicas, place, target, needs_report, deadline_ms });
         let asked = self.wants_acks;
         self.resolve_waits();
         self.answer_waits();
@@ -89,9 +92,9 @@ impl Primary {
     fn count_acknowledgements(&self, offset: u64, wait: &Wait) -> Acknowledged {
         // A wait for all replicas only drains the stream, and promises nothing to a client.
         let is_intact = |link: &&Link| wait.replicas.is_none() || !link.has_gap_before(offset);
-        let has = |link: &&Link| match wait.place {
-            Durability::Memory => link.is_online() && link.ack >= offset,
-            Durability::Disk { .. } => link.is_online() && link.fsynced >= offset,
+        let has = |link: &&Link| {
+            let reported = if wait.place == Durability::Memory { link.ack } else { link.fsynced };
+            link.is_online() && reported.map_or(offset == 0 && !wait.needs_report, |reported| reported >= offset)
         };
         let local = self.durable_offset().is_some_and(|synced| synced >= offset);
         Acknowledged { replicas: self.links.values().filter(has).filter(is_intact).count(), local, file_is_gone: false }
