@@ -13,7 +13,7 @@
 use tracing::info;
 
 use super::link::Link;
-use super::{Action, LinkId, Primary, Reason, ReplicaHandshake, Role};
+use super::{Action, LinkId, Primary, Reason, ReplicaHandshake};
 use crate::commands::replication::FailoverRequest;
 use crate::observe;
 use crate::types::numbers::parse_i64;
@@ -66,7 +66,7 @@ impl Primary {
         if self.failover != Failover::None {
             return Err("ERR FAILOVER already in progress.");
         }
-        if self.role != Role::Primary {
+        if !self.is_primary() {
             return Err("ERR FAILOVER is not valid when server is a replica.");
         }
         if self.links.is_empty() {
@@ -205,7 +205,7 @@ impl Primary {
         // Compare the offsets as well as the ID: a restart from files keeps the ID, but may lose the latest writes.
         let next_byte = i64::try_from(self.stream.offset() + 1).ok();
         let lacks_writes = args.len() > 4 && args.is(4, "synced") && parse_i64(args.get(2)) > next_byte;
-        Some(if self.role == Role::Primary {
+        Some(if self.is_primary() {
             Err("ERR PSYNC FAILOVER can't be sent to a master.")
         } else if !id.eq_ignore_ascii_case(self.stream.history().id().as_bytes()) {
             Err("ERR PSYNC FAILOVER replid must match my replid.")

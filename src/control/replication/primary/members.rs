@@ -5,7 +5,7 @@
 //!   so an acknowledgement never counts in another epoch.
 
 use super::link::{Link, Phase};
-use super::{LinkId, PING, Primary, Reason, ReplicaHandshake, Role};
+use super::{LinkId, PING, Primary, Reason, ReplicaHandshake};
 use crate::group::{Epoch, EpochId, MemberId};
 
 impl Primary {
@@ -23,7 +23,7 @@ impl Primary {
 
     /// Whether the connection comes from a member that wants another primary than this one.
     pub(super) fn is_for_other_epoch(&self, handshake: &ReplicaHandshake) -> bool {
-        let is_current = |epoch: &str| self.role == Role::Primary && self.stream.history().id().starts_with(epoch);
+        let is_current = |epoch: &str| self.is_primary() && self.stream.history().id().starts_with(epoch);
         handshake.capabilities.group_member.as_ref().is_some_and(|(epoch, _)| !is_current(epoch))
     }
 

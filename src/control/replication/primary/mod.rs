@@ -428,7 +428,7 @@ impl Primary {
 
     /// Whether a client, a change of role or a shutdown may be waiting for the next journal batch.
     pub(crate) fn awaits_writes(&self) -> bool {
-        self.role != Role::Primary || self.stands_still() || !self.waits.is_empty()
+        !self.is_primary() || self.stands_still() || !self.waits.is_empty()
     }
 
     pub(crate) fn is_primary(&self) -> bool {
@@ -455,7 +455,7 @@ impl Primary {
     }
 
     fn on_promoted(&mut self, now_ms: u64) {
-        if self.role != Role::Primary && self.next_epoch.is_none() {
+        if !self.is_primary() && self.next_epoch.is_none() {
             self.reserve_for_former_peers(now_ms);
         }
         self.role = Role::Primary;
@@ -626,7 +626,7 @@ impl Primary {
 
     /// Whether PING and GETACK may be appended. During a failover they would move the offset that a replica must reach.
     fn may_add_to_stream(&self) -> bool {
-        self.role == Role::Primary && !self.stands_still() && !self.links.is_empty()
+        self.is_primary() && !self.stands_still() && !self.links.is_empty()
     }
 
     /// Whether a failover or a shutdown is bringing the stream to an end.
@@ -669,7 +669,7 @@ impl Primary {
 
     fn free_backlog(&mut self, now_ms: u64) {
         let ttl_s = self.settings.backlog_ttl_s;
-        let idle = self.role == Role::Primary && self.links.is_empty() && self.snapshot.is_none();
+        let idle = self.is_primary() && self.links.is_empty() && self.snapshot.is_none();
         if !idle
             || ttl_s == 0
             || self.stream.is_followed()

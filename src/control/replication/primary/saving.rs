@@ -50,8 +50,7 @@ impl Primary {
             matches!(link.phase, Phase::Waiting { .. })
                 && link.repair.as_ref().is_some_and(|repair| repair.is_ready_and_small(&self.stream))
         };
-        let may_copy =
-            self.saving == Saving::Runs && matches!(self.role, Role::Primary) && !self.beside_save.has_failed;
+        let may_copy = self.saving == Saving::Runs && self.is_primary() && !self.beside_save.has_failed;
         let plan = self.links.values().find(is_due).filter(|_| may_copy).map(Plan::of_repair)?;
         self.beside_save.ids.end = self.next_snapshot + 1;
         Some(plan)

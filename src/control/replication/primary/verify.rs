@@ -1,14 +1,14 @@
 //! What GROUP VERIFY (`control/group/verify/`) needs from the stream and from the links to the members.
 
+use super::Primary;
 use super::link::Phase;
-use super::{Primary, Role};
 use crate::control::group::verify::MemberLink;
 use crate::group::MemberId;
 use crate::resp::write_command;
 
 impl Primary {
     pub(crate) fn takes_markers(&self) -> bool {
-        self.role == Role::Primary && !self.stands_still()
+        self.is_primary() && !self.stands_still()
     }
 
     /// Appends a PING with `marker` to the stream. Returns false if the stream takes none now.

@@ -2,7 +2,7 @@
 //! parses the commands.
 
 use super::link::Link;
-use super::{Action, Primary, Role, WaitFor};
+use super::{Action, Primary, WaitFor};
 use crate::base::shrinking::Shrink;
 use crate::shard::control::{Acknowledged, Durability};
 
@@ -54,7 +54,7 @@ impl Primary {
         deadline_ms: Option<u64>,
         now_ms: u64,
     ) {
-        if self.role != Role::Primary {
+        if !self.is_primary() {
             self.actions.push(Action::Answer { who, acknowledged: None });
             return;
         }
