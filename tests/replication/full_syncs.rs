@@ -292,3 +292,14 @@ fn a_write_in_the_first_snapshot_counts_only_once_the_replica_acknowledges() {
     replica.send(&["REPLCONF", "ACK", "1000"]).unwrap();
     assert_eq!(writer.ok("WAIT 1 0").int(), 1);
 }
+
+#[test]
+fn a_partial_resync_acknowledges_the_first_snapshot() {
+    let primary = primary_with(1, &[("repl-diskless-sync-delay", "0"), ("repl-ping-replica-period", "600")]);
+    let mut writer = primary.conn();
+    writer.ok("SET early 1");
+    take_snapshot_with(primary.port, "").unwrap();
+    let mut replica = primary.conn();
+    replica.ok(&format!("PSYNC {} 1", primary.info().text("master_replid")));
+    assert_eq!(writer.ok("WAIT 1 1000").int(), 1);
+}

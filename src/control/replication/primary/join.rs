@@ -131,6 +131,8 @@ impl Primary {
     fn accept_partial_resync(&mut self, link: &mut Link, position: u64) {
         link.phase = Phase::Online;
         link.position = Some(position);
+        // The request shows that the replica has loaded a snapshot of this history.
+        link.ack = Some(0);
         if self.settings.backlog_grows {
             link.missed_bytes = self.stream.offset() - position;
         }
