@@ -7,7 +7,7 @@ use super::replication::replica::late_reads::DelayedRequester;
 use super::replication::replica::link::Event as LinkEvent;
 use crate::commands::Error;
 use crate::runtime;
-use crate::shard::control::{ControlRequest, Durability};
+use crate::shard::control::ControlRequest;
 use crate::shard::orders::Order;
 use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::shard::{Message, ShardIo};
@@ -69,9 +69,9 @@ impl ControlExecutor {
                 io.post(who.shard, Message::order(Order::WaitBegun { who, number }));
             }
             ControlRequest::WaitOver(wait) => self.cancel_wait(io, wait),
-            ControlRequest::CountAcknowledged { target, answer } => {
+            ControlRequest::CountAcknowledged { place, target, answer } => {
                 // Waiting for zero replicas returns the current count at once.
-                self.wait_for(io, Some(0), Durability::Memory, target, 0, WaitRequester::Count(answer));
+                self.wait_for(io, Some(0), place, target, 0, WaitRequester::Count(answer));
             }
             ControlRequest::FailOver { request, answer } => {
                 let result = self.primary.fail_over(request);

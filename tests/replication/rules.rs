@@ -707,3 +707,24 @@ fn both_ends_are_clients() {
         wait_synced(&primary, &[&replica]);
     });
 }
+
+#[test]
+fn waitaof_in_a_block_or_script_counts_only_replicas_with_a_file() {
+    let primary = Node::start(Kind::Basalt(2), &[]);
+    let replicas = ["no", "yes"].map(|appendonly| Node::start(Kind::Basalt(1), &[("appendonly", appendonly)]));
+    replicas.iter().for_each(|replica| replica.replicate(primary.port));
+    replicas.iter().for_each(wait_link_up);
+    let mut conn = primary.conn();
+    conn.ok("SET a 1");
+    // A block waits for nothing, so it is repeated until the replicas have reported.
+    wait_until("both replicas have the write", || {
+        ["MULTI", "WAITAOF 0 1 0", "WAIT 2 0"].iter().for_each(|line| _ = conn.ok(line));
+        let counts = conn.ok("EXEC").items();
+        let fsynced = counts[0].clone().items()[1].int();
+        assert!(fsynced <= 1, "{counts:?}");
+        fsynced == 1 && counts[1].int() == 2
+    });
+    assert!(conn.ok("EVAL \"return redis.call('WAITAOF', 0, 1, 0)\" 0").items()[1].int() <= 1);
+    let refusal = conn.cmd("EVAL \"return redis.call('WAITAOF', 1, 0, 0)\" 0").text();
+    assert!(refusal.starts_with("ERR WAITAOF cannot be used when numlocal is set"), "{refusal}");
+}

@@ -215,7 +215,7 @@ pub(crate) enum ControlRequest {
     /// The client of the WAIT with this number has stopped waiting.
     WaitOver(u64),
     /// Counts the replicas that have the writes. Answers `None` on a replica.
-    CountAcknowledged { target: WaitFor, answer: Answer<Option<Acknowledged>> },
+    CountAcknowledged { place: Durability, target: WaitFor, answer: Answer<Option<Acknowledged>> },
 
     /// FAILOVER, or FAILOVER ABORT if `request` is `None`. Answered with the error reply if it is refused.
     FailOver { request: Option<FailoverRequest>, answer: Answer<Result<(), &'static str>> },

@@ -18,7 +18,7 @@ use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState,
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::control::{ControlRequest, Durability, GroupRequest, WaitFor};
+use crate::shard::control::{Acknowledged, ControlRequest, Durability, GroupRequest, WaitFor};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::AOF_DISABLED_ERROR;
@@ -239,23 +239,25 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
 
 /// Runs WAIT inside a MULTI block or script, where it reports the current count without waiting.
 pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (wanted, target) =
-        call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.wait_target_for_all_writes(io)));
-    wanted?;
-    let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
-    let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;
-    call.int(replicas as i64)
+    call.here(|shard, _| parse_wait(&shard.env, &call.args()))?;
+    let acknowledged = count_now(&call, Durability::Memory).await.ok_or(WAIT_ON_REPLICA)?;
+    call.int(acknowledged.replicas as i64)
 }
 
 /// Runs WAITAOF inside a MULTI block or script, without waiting.
 pub(super) async fn count_fsynced(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let target = call.here(|shard, io| shard.wait_target_for_all_writes(io));
-    let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
-    let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;
+    call.here(|shard, _| parse_wait_aof(&shard.env, &call.args()))?;
+    let acknowledged = count_now(&call, Durability::Disk { local: false }).await.ok_or(WAITAOF_ON_REPLICA)?;
     build_reply(call.proto, |out| {
         out.array(2);
         out.int(acknowledged.local.into());
         out.int(acknowledged.replicas as i64);
         Ok(())
     })
+}
+
+/// Returns which nodes have all writes so far, or `None` on a replica.
+async fn count_now(call: &TaskCall, place: Durability) -> Option<Acknowledged> {
+    let target = call.here(|shard, io| shard.wait_target_for_all_writes(io));
+    ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { place, target, answer }).await.flatten()
 }
