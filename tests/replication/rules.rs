@@ -710,7 +710,8 @@ fn both_ends_are_clients() {
 
 #[test]
 fn waitaof_in_a_block_or_script_counts_only_replicas_with_a_file() {
-    let primary = Node::start(Kind::Basalt(2), &[]);
+    // The count covers the whole stream, and a PING each second would stay ahead of the replica's fsync.
+    let primary = Node::start(Kind::Basalt(2), &[("repl-ping-replica-period", "600")]);
     let replicas = ["no", "yes"].map(|appendonly| Node::start(Kind::Basalt(1), &[("appendonly", appendonly)]));
     replicas.iter().for_each(|replica| replica.replicate(primary.port));
     replicas.iter().for_each(wait_link_up);
