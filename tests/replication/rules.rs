@@ -725,7 +725,7 @@ fn waitaof_in_a_block_or_script_counts_only_replicas_with_a_file() {
         assert!(fsynced <= 1, "{counts:?}");
         fsynced == 1 && counts[1].int() == 2
     });
-    assert!(conn.ok("EVAL \"return redis.call('WAITAOF', 0, 1, 0)\" 0").items()[1].int() <= 1);
-    let refusal = conn.cmd("EVAL \"return redis.call('WAITAOF', 1, 0, 0)\" 0").text();
+    assert!(conn.argv(&["EVAL", "return redis.call('WAITAOF', 0, 1, 0)", "0"]).items()[1].int() <= 1);
+    let refusal = conn.argv(&["EVAL", "return redis.call('WAITAOF', 1, 0, 0)", "0"]).text();
     assert!(refusal.starts_with("ERR WAITAOF cannot be used when numlocal is set"), "{refusal}");
 }
