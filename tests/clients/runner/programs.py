@@ -1,6 +1,7 @@
 """Starts the clients' programs and HAProxy, and records what they report. README.md describes the protocol."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -9,6 +10,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
+
+from group_writers import wait
 
 from .cells import CLIENTS, Cell
 from .deployment import PASSWORD
@@ -34,8 +37,9 @@ COMMANDS = {
 }
 # The time that an invalidation may take.
 STALE_SECONDS = 1.0
-# HAProxy uses every server until its first check.
-FIRST_CHECK_SECONDS = 1.0
+# HAProxy uses every server until it logs this. Two of its backends look for the primary, and each has two replicas.
+REPLICA_DOWN = re.compile(r"Server roles?/\w is DOWN")
+CHECKED_REPLICAS = 4
 
 
 def build(cells: list[Cell]) -> None:
@@ -72,7 +76,8 @@ class Programs:
     def start(self, cells: list[Cell]) -> None:
         if any(cell.needs_haproxy for cell in cells):
             self.spawn("haproxy", ["haproxy", "-db", "-f", f"{SOURCES}/haproxy.cfg"], [])
-            time.sleep(FIRST_CHECK_SECONDS)
+            log = self.folder / "haproxy.log"
+            wait("HAProxy knows the replicas", lambda: len(REPLICA_DOWN.findall(log.read_text())) >= CHECKED_REPLICAS)
         for program, command in COMMANDS.items():
             if own := [cell for cell in cells if cell.program == program]:
                 self.spawn(program, command + [cell.name for cell in own], own)
