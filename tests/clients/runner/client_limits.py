@@ -195,6 +195,14 @@ LIMITS = {
         remedy="Lower topologyRefreshOnReconnectionAttemptStrategy.",
         finding="recovered late",
     ),
+    "node-redis-old-primary": Limit(
+        "node-redis/cluster/.*",
+        "failover",
+        source="#discover in cluster-slots.js destroys the former primary's client, with its commands in flight.",
+        remedy="Repeat after an error.",
+        finding="Disconnects client",
+        ends_with_timeouts=False,
+    ),
     "glide-frozen": Limit(
         "glide/cluster/.*",
         "freeze",
