@@ -542,7 +542,7 @@ fn a_rewrite_that_begins_before_a_demotion_loses_no_write_of_the_successor() {
 #[test]
 fn a_reload_succeeds_before_the_cut_of_a_cancelled_snapshot() {
     let node = Node::start(Kind::Basalt(2), &[]);
-    // The commands must run beside the script, so every pair of shards gets a turn.
+    // The commands must run on another shard than the script. A client cannot choose its shard, so the key varies.
     for key in ["a", "b", "b", "a"] {
         let [mut running, mut reloading] = [(); 2].map(|()| node.conn());
         reloading.ok("SET kept 1");
