@@ -188,6 +188,20 @@ LIMITS = {
         remedy="Lower scanInterval and retryDelay.",
         finding="recovered late",
     ),
+    "rueidis-shared-subscription": Limit(
+        "rueidis/sentinel/.*",
+        "failover|sentinel-failover",
+        source="slotfn in mux.go sends commands over the subscription's connection, which a hand-over closes.",
+        remedy="Use a separate client for subscriptions.",
+        finding="EOF|rueidis client is closing.*",
+    ),
+    "rueidis-removed-address": Limit(
+        "rueidis/cluster/publish",
+        "remove-group",
+        source="_pick in cluster.go sends a command without a key to any connection, and InitAddress always has one.",
+        remedy="Create a new client without the removed addresses.",
+        ends_with_timeouts=False,
+    ),
     "node-redis-refresh": Limit(
         "node-redis/cluster/.*",
         "kill|rolling-restart|remove-group",
