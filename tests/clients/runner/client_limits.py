@@ -189,11 +189,11 @@ LIMITS = {
         finding="recovered late",
     ),
     "rueidis-shared-subscription": Limit(
-        "rueidis/sentinel/.*",
+        "rueidis/sentinel/(counter|lock|publish)",
         "failover|sentinel-failover",
         source="slotfn in mux.go sends commands over the subscription's connection, which a hand-over closes.",
         remedy="Use a separate client for subscriptions.",
-        finding="EOF|rueidis client is closing.*",
+        finding="EOF",
     ),
     "rueidis-removed-address": Limit(
         "rueidis/cluster/publish",
@@ -213,7 +213,7 @@ LIMITS = {
         "node-redis/cluster/.*",
         "failover",
         source="#discover in cluster-slots.js destroys the former primary's client, with its commands in flight.",
-        remedy="Repeat after an error.",
+        remedy="Repeat a command that is safe to run twice.",
         finding="Disconnects client",
         ends_with_timeouts=False,
     ),

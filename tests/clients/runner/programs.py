@@ -77,7 +77,7 @@ class Programs:
         if any(cell.needs_haproxy for cell in cells):
             self.spawn("haproxy", ["haproxy", "-db", "-f", f"{SOURCES}/haproxy.cfg"], [])
             log = self.folder / "haproxy.log"
-            wait("HAProxy knows the replicas", lambda: len(REPLICA_DOWN.findall(log.read_text())) >= CHECKED_REPLICAS)
+            wait("HAProxy has checked", lambda: len(set(REPLICA_DOWN.findall(log.read_text()))) >= CHECKED_REPLICAS)
         for program, command in COMMANDS.items():
             if own := [cell for cell in cells if cell.program == program]:
                 self.spawn(program, command + [cell.name for cell in own], own)
