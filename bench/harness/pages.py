@@ -25,8 +25,8 @@ LINE_WIDTH = 120
 LEGEND = (
     "Each number is Basalt's figure divided by that of the better of Redis and Valkey, unless the load says *against* "
     "what. **A higher rate is better, and so is a lower CPU time, latency, duration or size.** A range spans several "
-    "variants of a load, so a figure can stand in more than one column. A *win* is worse in nothing, and better in "
-    "the main figure of most variants."
+    "variants of a load, so a figure can stand in more than one column. A *win* or a *tie* is worse in nothing, and "
+    "a win is also better in the main figure of most variants."
 )
 PANELS = (
     Panel("Throughput (more is better)", RATE_RATIO, more_is_better=True),
