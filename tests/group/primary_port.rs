@@ -200,6 +200,41 @@ fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
     assert_eq!(conn.ok("LLEN jobs").int(), 1);
 }
 
+#[test]
+fn forwarding_through_two_former_primaries_ends_without_losing_a_popped_element() {
+    let mut group = start(&[("shards", "1"), ("group-timeout", "20000"), ("group-forwarding-time", "3600000")]);
+    let first = group.settle();
+    let [second, third] = [1, 2].map(|step| (first + step) % 3);
+    let [mut served, mut waiting, leaving] = ["jobs", "later", "later"].map(|key| {
+        let mut conn = through(&group, first);
+        conn.send(&["BLPOP", key, "0"]).unwrap();
+        conn
+    });
+    group.wait_for_field(first, "blocked_clients", "3");
+    for next in [second, third] {
+        make_primary(&group, next);
+        group.wait_for_field(next, "blocked_clients", "3");
+    }
+    drop(leaving);
+    group.wait_for_field(third, "blocked_clients", "2");
+
+    // The primary finds the element just before the end of its link.
+    let mut producer = group[third].conn();
+    producer.ok("PING");
+    group[third].pause();
+    producer.send(&["RPUSH", "jobs", "a"]).unwrap();
+    group[first].set("group-forwarding-time", "0");
+    std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS * 3 / 2));
+    group[third].resume();
+    assert_eq!(producer.read().unwrap().int(), 1);
+    let reply = served.read_to_end().unwrap();
+    let expected: &[u8] = if producer.ok("LLEN jobs").int() == 0 { b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n" } else { b"" };
+    assert_eq!(reply, expected);
+    assert_eq!(waiting.read_to_end().unwrap(), b"");
+    producer.ok("RPUSH later b");
+    assert_eq!(producer.ok("LLEN later").int(), 1);
+}
+
 /// A library that resends its unanswered commands would run the rest of the transaction on its next connection.
 #[test]
 fn forwarding_ends_between_two_transactions() {

@@ -15,6 +15,7 @@ use crate::observe::stats::Counters;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::failover::Failover;
 use crate::shard::limits::DIRECT_RECEIVE_BYTES;
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -95,8 +96,8 @@ impl Shard {
             ) {
                 return Disposition::Close;
             }
-            let Shard { env, client_memory, clients, metrics, .. } = shard;
-            regulate_input(env, client_memory, clients, &mut metrics.stats.counters, io, connection)
+            let Shard { env, client_memory, clients, failover, metrics, .. } = shard;
+            regulate_input(env, client_memory, clients, failover, &mut metrics.stats.counters, io, connection)
         });
         if disposition == Some(Disposition::Close) {
             self.close(io, socket);
@@ -129,6 +130,7 @@ fn regulate_input(
     env: &Env,
     memory: &mut ClientMemory,
     clients: &mut ClientTable,
+    failover: &mut Failover,
     counters: &mut Counters,
     io: &mut ShardIo,
     connection: &mut Connection,
@@ -159,7 +161,7 @@ fn regulate_input(
         return Disposition::Keep;
     }
     if input.ended {
-        return finish_input(clients, connection);
+        return finish_input(clients, failover, connection);
     }
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
@@ -194,7 +196,11 @@ fn regulate_input(
 }
 
 /// Ends a half-closed client once all its commands have been executed.
-fn finish_input(clients: &mut ClientTable, Connection { input, client }: &mut Connection) -> Disposition {
+fn finish_input(clients: &mut ClientTable, failover: &mut Failover, connection: &mut Connection) -> Disposition {
+    let Connection { input, client } = connection;
+    if failover.pass_on_end_of_input(client) {
+        return Disposition::Keep;
+    }
     if leaves_during_pause(client)
         || client.paused_by.has(PauseReason::BLOCKED)
         || client.paused_by.has(PauseReason::LEAVING)

@@ -41,7 +41,7 @@ use crate::config::PrimaryAddress;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::session::upstream::{PackedId, Path, Purpose};
+use crate::session::upstream::{PackedId, Path, Purpose, Stage};
 use machine::{Admission, Advance, Check, Demand, Reading, Situation, Standing};
 pub(crate) use view::{MemberView, PrimaryView, Window};
 
@@ -137,6 +137,20 @@ impl Failover {
         self.mark_due(client.socket);
         self.needs_check = true;
         Step::Wait
+    }
+
+    /// Dismisses a half-closed session of a former primary, if its blocked command may have run on the primary. That
+    /// member has ended its link to ask for the last reply, which a close would lose. Returns false for any other client.
+    #[cold]
+    pub(super) fn pass_on_end_of_input(&mut self, client: &mut Client) -> bool {
+        let is_owed_reply = matches!(client.identity.path, Path::Delegated(_))
+            && client.paused_by.has(PauseReason::BLOCKED)
+            && !client.output.is_broken
+            && client.upstream.as_ref().is_some_and(|upstream| matches!(upstream.stage, Stage::Open(_)));
+        if is_owed_reply {
+            self.dismiss(client);
+        }
+        is_owed_reply
     }
 
     /// Notifies or dismisses the clients whose time has come, and schedules a check of all links. Call it periodically.
