@@ -48,6 +48,7 @@ pub(super) fn with_remaining_timeout(env: &Env, blocked: &Blocked) -> OwnedArgs 
     let seconds = format!("{}.{:03}", left_ms / 1000, left_ms % 1000);
     let (index, timeout) = match env.commands.get(blocked.command).name {
         "xread" | "xreadgroup" => (block_argument(&args, blocked.keys.start), left_ms.to_string()),
+        "wait" | "waitaof" => (Some(args.len() - 1), left_ms.to_string()),
         "blmovem" => (Some(5), seconds),
         "blmpop" | "bzmpop" => (Some(1), seconds),
         "blpop" | "brpop" | "blmove" | "brpoplpush" | "bzpopmin" | "bzpopmax" => (Some(args.len() - 1), seconds),

@@ -176,10 +176,11 @@ impl Shard {
         args: &Args<'_>,
         wait: Result<Wait, Error>,
     ) {
-        let Wait { replicas, place, timeout_ms } = match wait {
+        let Wait { replicas, place, until_ms } = match wait {
             Ok(wait) => wait,
             Err(error) => return self.answer(client, id, args, |_, _, _| Err(error)),
         };
+        let timeout_ms = until_ms.map_or(0, |until_ms| until_ms - self.env.now.steady_ms);
         let on_timeout = match place {
             Durability::Memory if client.session.modes.in_block => {
                 return self.start_call(client, id, args, count_acknowledged);
@@ -192,7 +193,7 @@ impl Shard {
         };
         // As in Redis, a client that has not written has nothing to wait for.
         let target = if client.wrote { self.wait_target_for_all_writes(io) } else { WaitFor::Nothing };
-        let who = self.wait_for_replicas(io, client, id, args, on_timeout);
+        let who = self.wait_for_replicas(io, client, id, args, until_ms, on_timeout);
         send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 }
@@ -201,8 +202,7 @@ impl Shard {
 pub(super) struct Wait {
     replicas: usize,
     place: Durability,
-    /// 0 means no timeout.
-    timeout_ms: u64,
+    until_ms: Option<u64>,
 }
 
 /// Parses WAIT numreplicas timeout.
@@ -211,7 +211,7 @@ pub(super) fn parse_wait(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
         return Err(WAIT_ON_REPLICA);
     }
     let replicas = usize::try_from(int(args.get(1))?).unwrap_or(0);
-    Ok(Wait { replicas, place: Durability::Memory, timeout_ms: parse_timeout_ms(env, args.get(2))? })
+    Ok(Wait { replicas, place: Durability::Memory, until_ms: deadline_from_millis(args.get(2), env.now.steady_ms)? })
 }
 
 /// Parses WAITAOF numlocal numreplicas timeout.
@@ -223,18 +223,14 @@ pub(super) fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> 
     };
     let replicas = int(args.get(2))?;
     let replicas = usize::try_from(replicas).map_err(|_| Error::text("ERR value is out of range, must be positive"))?;
-    let timeout_ms = parse_timeout_ms(env, args.get(3))?;
+    let until_ms = deadline_from_millis(args.get(3), env.now.steady_ms)?;
     if env.role.is_replica() {
         return Err(WAITAOF_ON_REPLICA);
     }
     if local && !env.config.appendonly {
         return Err(AOF_DISABLED_ERROR);
     }
-    Ok(Wait { replicas, place: Durability::Disk { local }, timeout_ms })
-}
-
-fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
-    Ok(deadline_from_millis(arg, env.now.steady_ms)?.map_or(0, |until_ms| until_ms - env.now.steady_ms))
+    Ok(Wait { replicas, place: Durability::Disk { local }, until_ms })
 }
 
 /// Runs WAIT inside a MULTI block or script, where it reports the current count without waiting.

@@ -93,7 +93,9 @@ impl Shard {
         block: Block,
         nanoseconds: u64,
     ) -> Waiter {
-        let waiter = self.transactions.blocked.insert(self.env.id, client.socket, block.until_ms);
+        // The control executor ends a WAIT at its timeout, because the reply needs its count.
+        let timer_ms = block.until_ms.filter(|_| !block.keys.is_empty());
+        let waiter = self.transactions.blocked.insert(self.env.id, client.socket, timer_ms);
         let requests = wait_requests(&self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
             if shard == self.env.id {
@@ -133,11 +135,12 @@ impl Shard {
         client: &mut Client,
         id: CommandId,
         args: &Args<'_>,
+        until_ms: Option<u64>,
         at_timeout: TimeoutReply,
     ) -> Waiter {
         let handler = |_: &mut crate::commands::Ctx<'_>, _: &Args<'_>| Ok(());
         let call = Call::of(client, id, handler, false);
-        let block = Block::on(0..0, Kind::String, None, at_timeout);
+        let block = Block::on(0..0, Kind::String, until_ms, at_timeout);
         self.start_waiting(io, client, &call, args, block, 0)
     }
 

@@ -264,6 +264,29 @@ fn blocked_commands_continue_on_the_successor() {
 }
 
 #[test]
+fn a_wait_continues_on_the_successor_with_the_time_that_it_has_left() {
+    const TIMEOUT_MS: u64 = 1_000_000;
+    let group = start(&[]);
+    let old = group.settle();
+    let new = (old + 1) % 3;
+    let _waiting = ["WAIT 3", "WAITAOF 0 3"].map(|line| {
+        let mut conn = session(&group, "SET key 1");
+        conn.send_raw(format!("{line} {TIMEOUT_MS}\r\n").as_bytes()).unwrap();
+        conn
+    });
+    group.wait_for_field(old, "blocked_clients", "2");
+    let mut monitor = group[new].conn();
+    monitor.ok("MONITOR");
+    thread::sleep(Duration::from_millis(100));
+    make_primary(&group, new);
+    let lines = std::iter::repeat_with(|| monitor.read().unwrap().text());
+    for line in lines.filter(|line| line.contains("\"WAIT")).take(2) {
+        let left_ms: u64 = line.rsplit('"').nth(1).unwrap().parse().unwrap();
+        assert!((1..TIMEOUT_MS).contains(&left_ms), "{line}");
+    }
+}
+
+#[test]
 fn a_forwarded_client_may_write_a_whole_pipeline_before_it_reads() {
     let group = start(&[]);
     let mut conn = session(&group, "SETRANGE large 299999 x");
