@@ -218,18 +218,15 @@ fn forwarding_through_two_former_primaries_ends_without_losing_a_popped_element(
     drop(leaving);
     group.wait_for_field(third, "blocked_clients", "2");
 
-    // The primary finds the element just before the end of its link.
-    let mut producer = group[third].conn();
-    producer.ok("PING");
-    group[third].pause();
-    producer.send(&["RPUSH", "jobs", "a"]).unwrap();
+    // The member in the middle finds the end of its input before the primary's reply.
+    group[second].pause();
     group[first].set("group-forwarding-time", "0");
     std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS * 3 / 2));
-    group[third].resume();
-    assert_eq!(producer.read().unwrap().int(), 1);
-    let reply = served.read_to_end().unwrap();
-    let expected: &[u8] = if producer.ok("LLEN jobs").int() == 0 { b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n" } else { b"" };
-    assert_eq!(reply, expected);
+    let mut producer = group[third].conn();
+    producer.ok("RPUSH jobs a");
+    assert_eq!(producer.ok("LLEN jobs").int(), 0);
+    group[second].resume();
+    assert_eq!(served.read_to_end().unwrap(), encode(&["jobs", "a"]));
     assert_eq!(waiting.read_to_end().unwrap(), b"");
     producer.ok("RPUSH later b");
     assert_eq!(producer.ok("LLEN later").int(), 1);
