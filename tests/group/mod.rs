@@ -6,6 +6,7 @@ mod last_replies;
 mod monitoring;
 mod notices;
 pub(crate) mod operation;
+mod owed_replies;
 mod primary_port;
 mod sentinel_port;
 pub(crate) mod support;

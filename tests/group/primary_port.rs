@@ -200,38 +200,6 @@ fn forwarding_ends_for_busy_and_blocked_clients_and_runs_nothing_twice() {
     assert_eq!(conn.ok("LLEN jobs").int(), 1);
 }
 
-#[test]
-fn forwarding_through_two_former_primaries_ends_without_losing_a_popped_element() {
-    let mut group = start(&[("shards", "1"), ("group-timeout", "20000"), ("group-forwarding-time", "3600000")]);
-    let first = group.settle();
-    let [second, third] = [1, 2].map(|step| (first + step) % 3);
-    let [mut served, mut waiting, leaving] = ["jobs", "later", "later"].map(|key| {
-        let mut conn = through(&group, first);
-        conn.send(&["BLPOP", key, "0"]).unwrap();
-        conn
-    });
-    group.wait_for_field(first, "blocked_clients", "3");
-    for next in [second, third] {
-        make_primary(&group, next);
-        group.wait_for_field(next, "blocked_clients", "3");
-    }
-    drop(leaving);
-    group.wait_for_field(third, "blocked_clients", "2");
-
-    // The member in the middle finds the end of its input before the primary's reply.
-    group[second].pause();
-    group[first].set("group-forwarding-time", "0");
-    std::thread::sleep(Duration::from_millis(basalt::shard::limits::FORWARDING_GRACE_MS * 3 / 2));
-    let mut producer = group[third].conn();
-    producer.ok("RPUSH jobs a");
-    assert_eq!(producer.ok("LLEN jobs").int(), 0);
-    group[second].resume();
-    assert_eq!(served.read_to_end().unwrap(), encode(&["jobs", "a"]));
-    assert_eq!(waiting.read_to_end().unwrap(), b"");
-    producer.ok("RPUSH later b");
-    assert_eq!(producer.ok("LLEN later").int(), 1);
-}
-
 /// A library that resends its unanswered commands would run the rest of the transaction on its next connection.
 #[test]
 fn forwarding_ends_between_two_transactions() {

@@ -15,7 +15,7 @@ use crate::observe::stats::Counters;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::failover::Failover;
+use crate::session::upstream::Stage;
 use crate::shard::limits::DIRECT_RECEIVE_BYTES;
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -84,6 +84,9 @@ impl Shard {
         }
         let disposition = self.with_connection(socket, |shard, connection| {
             f(shard, io, connection);
+            if connection.input.ended && connection.client.paused_by.has(PauseReason::BLOCKED) {
+                shard.drop_blocked_command(io, &mut connection.client);
+            }
             if connection.client.session.modes.from_primary {
                 shard.clients.mark_for_flush(&mut connection.client);
             }
@@ -96,12 +99,28 @@ impl Shard {
             ) {
                 return Disposition::Close;
             }
-            let Shard { env, client_memory, clients, failover, metrics, .. } = shard;
-            regulate_input(env, client_memory, clients, failover, &mut metrics.stats.counters, io, connection)
+            let Shard { env, client_memory, clients, metrics, .. } = shard;
+            regulate_input(env, client_memory, clients, &mut metrics.stats.counters, io, connection)
         });
         if disposition == Some(Disposition::Close) {
             self.close(io, socket);
         }
+    }
+
+    /// Drops the blocked command of a client whose input has ended, as Redis does, and the commands after it. The client
+    /// still gets the replies to all that have run: another member ends its link to ask for the last ones.
+    #[cold]
+    fn drop_blocked_command(&mut self, io: &mut ShardIo, client: &mut Client) {
+        let is_on_primary = client.upstream.as_ref().is_some_and(|upstream| matches!(upstream.stage, Stage::Open(_)));
+        if is_on_primary && !client.output.is_broken {
+            // The command may have run there. This ends the link's output, so that the primary decides.
+            self.failover.dismiss(client);
+            return;
+        }
+        self.failover.links.close(io, client);
+        self.end_waiting(io, client);
+        self.clients.end(client);
+        client.paused_by.remove(PauseReason::BLOCKED);
     }
 
     /// Handles a connection that has failed. The writes that have arrived still run, because a client may send commands
@@ -130,7 +149,6 @@ fn regulate_input(
     env: &Env,
     memory: &mut ClientMemory,
     clients: &mut ClientTable,
-    failover: &mut Failover,
     counters: &mut Counters,
     io: &mut ShardIo,
     connection: &mut Connection,
@@ -161,7 +179,7 @@ fn regulate_input(
         return Disposition::Keep;
     }
     if input.ended {
-        return finish_input(clients, failover, connection);
+        return finish_input(clients, connection);
     }
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
@@ -196,16 +214,9 @@ fn regulate_input(
 }
 
 /// Ends a half-closed client once all its commands have been executed.
-fn finish_input(clients: &mut ClientTable, failover: &mut Failover, connection: &mut Connection) -> Disposition {
-    let Connection { input, client } = connection;
-    if failover.pass_on_end_of_input(client) {
-        return Disposition::Keep;
-    }
-    if leaves_during_pause(client)
-        || client.paused_by.has(PauseReason::BLOCKED)
-        || client.paused_by.has(PauseReason::LEAVING)
-    {
-        // As in Redis, a client that disconnects while paused or blocked gets no reply.
+fn finish_input(clients: &mut ClientTable, Connection { input, client }: &mut Connection) -> Disposition {
+    if leaves_during_pause(client) || client.paused_by.has(PauseReason::LEAVING) {
+        // As in Redis, a client that disconnects while paused gets no reply.
         return Disposition::Close;
     }
     if !client.paused_by.any() {

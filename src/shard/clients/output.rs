@@ -56,7 +56,8 @@ impl OutputSender<'_> {
         let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working && !client.awaits_upstream() {
             // The relaying member may have ended the input, unknown to the client. A dismissal empties its cache.
-            if connection.input.ended && client.identity.path != Path::Direct && client.tracking.is_some() {
+            let has_cache = connection.input.ended && client.identity.path != Path::Direct && client.tracking.is_some();
+            if has_cache || client.paused_by.has(PauseReason::DISMISSED) {
                 self.failover.dismiss(client);
                 io.tick_again();
                 return Disposition::Keep;

@@ -158,7 +158,10 @@ impl Shard {
                 warn!("Group: clients are closed, because the new primary refuses their sessions: {reason}");
             }
             debug!("The link of a forwarded client has ended: {reason}");
-            self.close_after_released_output(io, vec![socket]);
+            if let Some(Connection { client, .. }) = self.clients.get_mut(socket) {
+                self.failover.links.close(io, client);
+                self.failover.dismiss(client);
+            }
         }
     }
 }

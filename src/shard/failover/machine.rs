@@ -230,6 +230,7 @@ impl Situation<'_> {
         }
         let deadline_ms = self.window_of(client).deadline_ms();
         let can_open = self.view.primary.is_some() && !self.awaits_switch(client);
+        let is_cancelled = input.ended && client.paused_by.has(PauseReason::BLOCKED);
         let Some(upstream) = &mut client.upstream else { return Advance::Nothing };
         let is_in_time = self.now_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
         let resubscribed_ms = self.view.changed_ms + RESUBSCRIPTION_MS;
@@ -246,14 +247,15 @@ impl Situation<'_> {
             }
             Stage::Greeting { .. } if is_in_time => Advance::Nothing,
             Stage::Greeting { .. } => Advance::Close,
-            Stage::Open(_) if upstream.has_published && self.now_ms < resubscribed_ms => {
+            Stage::Open(_) if upstream.has_published && self.now_ms < resubscribed_ms && !is_cancelled => {
                 Advance::Wait(resubscribed_ms - self.now_ms)
             }
-            Stage::Open(_) => self.exchange(client, deadline_ms),
+            Stage::Open(_) => self.exchange(client, deadline_ms, is_cancelled),
         }
     }
 
-    fn exchange(&self, client: &Client, deadline_ms: u64) -> Advance {
+    /// `is_cancelled` means that the client's input has ended behind a blocked command.
+    fn exchange(&self, client: &Client, deadline_ms: u64, is_cancelled: bool) -> Advance {
         let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
         // The sweep of clients advances `sent_ms` for a slow reader too.
         let stalled_ms = deadline_ms.max(client.output.sent_ms) + linger_timeout_of(client).as_millis() as u64;
@@ -266,11 +268,11 @@ impl Situation<'_> {
         } else {
             Reading::Stopped
         };
-        // The primary would drop earlier replies together with the blocked command.
+        // A primary with 0.5.0 would drop earlier replies together with the blocked command.
         let is_last = client.paused_by.has(PauseReason::DISMISSED)
             && client.paused_by.has(PauseReason::BLOCKED)
             && client.upstream.as_ref().is_some_and(|upstream| upstream.owed.len() == 1);
-        Advance::Exchange { is_last, reading }
+        Advance::Exchange { is_last: is_last || is_cancelled, reading }
     }
 
     /// Whether a planned event will close the client, and load balancers have had time to notice that event.

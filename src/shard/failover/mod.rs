@@ -41,7 +41,7 @@ use crate::config::PrimaryAddress;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::session::upstream::{PackedId, Path, Purpose, Stage};
+use crate::session::upstream::{PackedId, Path, Purpose};
 use machine::{Admission, Advance, Check, Demand, Reading, Situation, Standing};
 pub(crate) use view::{MemberView, PrimaryView, Window};
 
@@ -137,20 +137,6 @@ impl Failover {
         self.mark_due(client.socket);
         self.needs_check = true;
         Step::Wait
-    }
-
-    /// Dismisses a half-closed session of a former primary, if its blocked command may have run on the primary. That
-    /// member has ended its link to ask for the last reply, which a close would lose. Returns false for any other client.
-    #[cold]
-    pub(super) fn pass_on_end_of_input(&mut self, client: &mut Client) -> bool {
-        let is_owed_reply = matches!(client.identity.path, Path::Delegated(_))
-            && client.paused_by.has(PauseReason::BLOCKED)
-            && !client.output.is_broken
-            && client.upstream.as_ref().is_some_and(|upstream| matches!(upstream.stage, Stage::Open(_)));
-        if is_owed_reply {
-            self.dismiss(client);
-        }
-        is_owed_reply
     }
 
     /// Notifies or dismisses the clients whose time has come, and schedules a check of all links. Call it periodically.
@@ -295,6 +281,15 @@ impl Shard {
             }
             Advance::Close => return false,
         }
-        !machine::is_finished(client)
+        if !machine::is_finished(client) {
+            return true;
+        }
+        // A close would drop the output in the reply gate. An ending client gets no more pushes, so that wait ends.
+        let awaits_gate = self.gates.holds_replies && !client.output.ready.is_empty()
+            || client.output.withheld.as_mut().is_some_and(|withheld| withheld.next_release().is_some());
+        if awaits_gate {
+            self.clients.end(client);
+        }
+        awaits_gate
     }
 }

@@ -157,7 +157,7 @@ fn push_new(env: &Env, scripts: &mut Scripts, client: &mut Client, id: CommandId
             upstream.is_watching = false;
             upstream.has_broken_watch = false;
         }
-        // A blocked client that hangs up is closed at once, so that the primary does not serve it.
+        // If the client hangs up, the link ends at once, so that the primary does not serve it.
         _ if !upstream.in_multi && may_block => {
             client.paused_by.add(PauseReason::BLOCKED);
         }
