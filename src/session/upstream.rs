@@ -106,6 +106,8 @@ pub(crate) struct Upstream {
     /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
     pub is_ending: bool,
     pub unsent: Vec<u8>,
+    /// Where the last command in `unsent` begins.
+    last_command_at: usize,
     pub owed: VecDeque<Owed>,
     /// The bytes of the commands since `owed` was last empty.
     request_bytes: usize,
@@ -134,10 +136,20 @@ impl Upstream {
         if self.owed.is_empty() {
             self.request_bytes = 0;
         }
-        let before = self.unsent.len();
+        self.last_command_at = self.unsent.len();
         write_command(&mut self.unsent, words.len(), words.iter().copied());
-        self.request_bytes += self.unsent.len() - before;
+        self.request_bytes += self.unsent.len() - self.last_command_at;
         self.owed.push_back(owed);
+    }
+
+    /// Takes back the command that was pushed last. Returns false if it has been sent.
+    pub(crate) fn withdraw_last_command(&mut self) -> bool {
+        let is_unsent = self.last_command_at < self.unsent.len();
+        if is_unsent {
+            self.unsent.truncate(self.last_command_at);
+            self.owed.pop_back();
+        }
+        is_unsent
     }
 
     pub(crate) fn note_scan_reply(&mut self, cursor: Option<u64>) {

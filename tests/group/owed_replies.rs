@@ -92,6 +92,44 @@ fn a_half_close_drops_a_blocked_command_but_no_earlier_reply() {
 }
 
 #[test]
+fn a_half_close_drops_a_paused_command_but_no_earlier_reply() {
+    let (mut group, [primary, replicas @ ..]) = start();
+    let [mut worker, mut operator] = [(); 2].map(|()| group[primary].conn());
+    worker.ok("SET done 0");
+    replicas.iter().for_each(|member| group[*member].pause());
+    worker.send(&["INCR", "done"]).unwrap();
+    wait_until("the write has run", || operator.ok("CLIENT LIST").text().contains(" cmd=incr "));
+    operator.ok("CLIENT PAUSE 1000000 WRITE");
+    worker.send(&["INCR", "done"]).unwrap();
+    group.wait_for_field(primary, "blocked_clients", "1");
+    worker.finish_writing();
+    // Time for the primary to see that.
+    sleep(Duration::from_millis(200));
+    replicas.iter().for_each(|member| group[*member].resume());
+    assert_eq!(worker.read_to_end().unwrap(), b":1\r\n");
+    operator.ok("CLIENT UNPAUSE");
+    assert_eq!(operator.ok("GET done").text(), "1");
+}
+
+#[test]
+fn a_blocking_command_is_not_forwarded_after_its_client_has_hung_up() {
+    let (mut group, [old, new, _]) = start();
+    let mut worker = through(&group, old);
+    worker.ok("SET done 0");
+    make_primary(&group, new);
+    worker.ok("RPUSH jobs a");
+    group[new].pause();
+    // The command in the middle runs on the former primary, and so waits for the first reply.
+    worker.send_raw(b"INCR done\r\nCLIENT SETNAME worker\r\nBLPOP jobs 0\r\n").unwrap();
+    worker.finish_writing();
+    // Time for the former primary to see that.
+    sleep(Duration::from_millis(200));
+    group[new].resume();
+    assert_eq!(worker.read_to_end().unwrap(), b":1\r\n+OK\r\n");
+    assert_eq!(group[new].conn().ok("LLEN jobs").int(), 1);
+}
+
+#[test]
 fn a_forwarded_client_that_hangs_up_behind_a_paused_write_takes_no_element() {
     let (group, [first, second, third]) = start();
     let mut worker = through(&group, first);

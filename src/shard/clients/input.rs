@@ -15,7 +15,6 @@ use crate::observe::stats::Counters;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::session::upstream::Stage;
 use crate::shard::limits::DIRECT_RECEIVE_BYTES;
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -107,17 +106,18 @@ impl Shard {
         }
     }
 
-    /// Drops the blocked command of a client whose input has ended, as Redis does, and the commands after it. The client
-    /// still gets the replies to all that have run: another member ends its link to ask for the last ones.
+    /// Drops the blocked command of a client whose input has ended, and the commands after it. The client still gets the
+    /// earlier replies, because a relay or a former primary half-closes its connection to collect them.
     #[cold]
     fn drop_blocked_command(&mut self, io: &mut ShardIo, client: &mut Client) {
-        let is_on_primary = client.upstream.as_ref().is_some_and(|upstream| matches!(upstream.stage, Stage::Open(_)));
-        if is_on_primary && !client.output.is_broken {
-            // The command may have run there. This ends the link's output, so that the primary decides.
+        if client.output.is_broken {
+            self.failover.links.close(io, client);
+        }
+        if client.upstream.as_mut().is_some_and(|upstream| !upstream.withdraw_last_command()) {
+            // The command may have run on the primary. The link is half-closed too, so that the primary decides.
             self.failover.dismiss(client);
             return;
         }
-        self.failover.links.close(io, client);
         self.end_waiting(io, client);
         self.clients.end(client);
         client.paused_by.remove(PauseReason::BLOCKED);
@@ -215,11 +215,16 @@ fn regulate_input(
 
 /// Ends a half-closed client once all its commands have been executed.
 fn finish_input(clients: &mut ClientTable, Connection { input, client }: &mut Connection) -> Disposition {
-    if leaves_during_pause(client) || client.paused_by.has(PauseReason::LEAVING) {
-        // As in Redis, a client that disconnects while paused gets no reply.
+    if client.paused_by.has(PauseReason::LEAVING) {
         return Disposition::Close;
     }
-    if !client.paused_by.any() {
+    if leaves_during_pause(client) {
+        // As in Redis, the paused commands do not run. Only a close cancels those that have begun.
+        if client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty() {
+            return Disposition::Close;
+        }
+        clients.end(client);
+    } else if !client.paused_by.any() {
         if input.is_empty() { clients.end(client) } else { clients.schedule(client.socket) }
     }
     Disposition::Keep

@@ -57,6 +57,7 @@ impl OutputSender<'_> {
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working && !client.awaits_upstream() {
             // The relaying member may have ended the input, unknown to the client. A dismissal empties its cache.
             let has_cache = connection.input.ended && client.identity.path != Path::Direct && client.tracking.is_some();
+            // A dismissed client is left to that close too, which lingers.
             if has_cache || client.paused_by.has(PauseReason::DISMISSED) {
                 self.failover.dismiss(client);
                 io.tick_again();

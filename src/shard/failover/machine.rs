@@ -268,7 +268,8 @@ impl Situation<'_> {
         } else {
             Reading::Stopped
         };
-        // A primary with 0.5.0 would drop earlier replies together with the blocked command.
+        // A primary with 0.5.0 would drop earlier replies together with the blocked command, so a dismissal waits for
+        // them. A cancellation cannot wait, because the client may be gone.
         let is_last = client.paused_by.has(PauseReason::DISMISSED)
             && client.paused_by.has(PauseReason::BLOCKED)
             && client.upstream.as_ref().is_some_and(|upstream| upstream.owed.len() == 1);

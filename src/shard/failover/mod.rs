@@ -284,7 +284,7 @@ impl Shard {
         if !machine::is_finished(client) {
             return true;
         }
-        // A close would drop the output in the reply gate. An ending client gets no more pushes, so that wait ends.
+        // A close would drop the output in the reply gate. An ending client gets no more pushes, so the wait ends.
         let awaits_gate = self.gates.holds_replies && !client.output.ready.is_empty()
             || client.output.withheld.as_mut().is_some_and(|withheld| withheld.next_release().is_some());
         if awaits_gate {

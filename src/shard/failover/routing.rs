@@ -157,7 +157,7 @@ fn push_new(env: &Env, scripts: &mut Scripts, client: &mut Client, id: CommandId
             upstream.is_watching = false;
             upstream.has_broken_watch = false;
         }
-        // If the client hangs up, the link ends at once, so that the primary does not serve it.
+        // A hang-up then cancels the command, so that the primary does not serve the client.
         _ if !upstream.in_multi && may_block => {
             client.paused_by.add(PauseReason::BLOCKED);
         }
