@@ -130,23 +130,24 @@ fn a_blocking_command_is_not_forwarded_after_its_client_has_hung_up() {
 }
 
 #[test]
-fn a_forwarded_client_that_hangs_up_behind_a_paused_write_takes_no_element() {
+fn a_forwarded_client_that_hangs_up_during_a_pause_takes_no_element() {
     let (group, [first, second, third]) = start();
-    let mut worker = through(&group, first);
-    worker.ok("SET done 0");
+    let mut workers = [(); 3].map(|()| through(&group, first));
+    workers.iter_mut().for_each(|worker| _ = worker.ok("RPUSH jobs a"));
     make_primary(&group, second);
-    // This keeps the session on its way through the second member.
-    worker.ok("WATCH other");
+    // This keeps the sessions on their way through the second member.
+    workers.iter_mut().for_each(|worker| _ = worker.ok("WATCH other"));
     make_primary(&group, third);
     let mut operator = group[third].conn();
     operator.ok("CLIENT PAUSE 1000000 WRITE");
-    worker.send_raw(b"INCR done\r\nBLPOP jobs 0\r\n").unwrap();
-    group.wait_for_field(third, "blocked_clients", "1");
-    drop(worker);
+    let early = ["LPOP jobs\r\n", "LPOP jobs\r\nBLPOP jobs 0\r\n", "LPOP jobs\r\n"];
+    workers.iter_mut().zip(early).for_each(|(worker, lines)| worker.send_raw(lines.as_bytes()).unwrap());
+    group.wait_for_field(third, "blocked_clients", "3");
+    workers[2].send(&["BLPOP", "jobs", "0"]).unwrap();
+    drop(workers);
     group.wait_for_field(third, "blocked_clients", "0");
     operator.ok("CLIENT UNPAUSE");
-    operator.ok("RPUSH jobs a");
-    assert_eq!(operator.ok("LLEN jobs").int(), 1);
+    assert_eq!(operator.ok("RPUSH jobs b").int(), 4);
 }
 
 #[test]

@@ -219,8 +219,8 @@ fn finish_input(clients: &mut ClientTable, Connection { input, client }: &mut Co
         return Disposition::Close;
     }
     if leaves_during_pause(client) {
-        // As in Redis, the paused commands do not run. Only a close cancels those that have begun.
-        if client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty() {
+        // As in Redis, the paused commands do not run. Only a close cancels a transaction that has begun.
+        if client.paused_by.has(PauseReason::WORKING) {
             return Disposition::Close;
         }
         clients.end(client);

@@ -105,7 +105,8 @@ pub(super) enum Advance {
     OpenLink,
     /// Sends the queued commands, and reads the replies as far as the client does.
     Exchange {
-        /// Whether to end the link's output. The primary then answers a blocked command or drops it, and closes the link.
+        /// Whether to end the link's output. The primary then drops a command that is still blocked or paused, answers
+        /// the others, and closes the link.
         is_last: bool,
         reading: Reading,
     },
@@ -230,7 +231,8 @@ impl Situation<'_> {
         }
         let deadline_ms = self.window_of(client).deadline_ms();
         let can_open = self.view.primary.is_some() && !self.awaits_switch(client);
-        let is_cancelled = input.ended && client.paused_by.has(PauseReason::BLOCKED);
+        let has_ended =
+            input.ended && (client.paused_by.has(PauseReason::BLOCKED) || client.paused_by.has(PauseReason::ENDING));
         let Some(upstream) = &mut client.upstream else { return Advance::Nothing };
         let is_in_time = self.now_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
         let resubscribed_ms = self.view.changed_ms + RESUBSCRIPTION_MS;
@@ -247,15 +249,17 @@ impl Situation<'_> {
             }
             Stage::Greeting { .. } if is_in_time => Advance::Nothing,
             Stage::Greeting { .. } => Advance::Close,
-            Stage::Open(_) if upstream.has_published && self.now_ms < resubscribed_ms && !is_cancelled => {
+            Stage::Open(_)
+                if upstream.has_published && !upstream.unsent.is_empty() && self.now_ms < resubscribed_ms =>
+            {
                 Advance::Wait(resubscribed_ms - self.now_ms)
             }
-            Stage::Open(_) => self.exchange(client, deadline_ms, is_cancelled),
+            Stage::Open(_) => self.exchange(client, deadline_ms, has_ended),
         }
     }
 
-    /// `is_cancelled` means that the client's input has ended behind a blocked command.
-    fn exchange(&self, client: &Client, deadline_ms: u64, is_cancelled: bool) -> Advance {
+    /// `has_ended` means that the client's input has ended, and that no further command will be forwarded.
+    fn exchange(&self, client: &Client, deadline_ms: u64, has_ended: bool) -> Advance {
         let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
         // The sweep of clients advances `sent_ms` for a slow reader too.
         let stalled_ms = deadline_ms.max(client.output.sent_ms) + linger_timeout_of(client).as_millis() as u64;
@@ -269,11 +273,11 @@ impl Situation<'_> {
             Reading::Stopped
         };
         // A primary with 0.5.0 would drop earlier replies together with the blocked command, so a dismissal waits for
-        // them. A cancellation cannot wait, because the client may be gone.
+        // them. The end of input cannot wait, because the client may be gone.
         let is_last = client.paused_by.has(PauseReason::DISMISSED)
             && client.paused_by.has(PauseReason::BLOCKED)
             && client.upstream.as_ref().is_some_and(|upstream| upstream.owed.len() == 1);
-        Advance::Exchange { is_last: is_last || is_cancelled, reading }
+        Advance::Exchange { is_last: is_last || has_ended, reading }
     }
 
     /// Whether a planned event will close the client, and load balancers have had time to notice that event.
@@ -442,7 +446,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::session::client::{Input, tests::client};
-    use crate::session::upstream::{Link, PackedId};
+    use crate::session::upstream::{Link, Owed, PackedId};
     use crate::shard::MemberView;
 
     const PRIMARY_PORT: u16 = 6380;
@@ -477,6 +481,7 @@ mod tests {
         let upstream = connection.client.upstream.as_mut().expect("a session");
         upstream.stage = Stage::Open(Link { socket: connection.client.socket, member: "b".into() });
         upstream.has_published = true;
+        upstream.push(&[b"PUBLISH", b"channel", b"message"], Owed::Deliver);
         assert_eq!(advance_after(&view, 1, &mut connection), Advance::Wait(RESUBSCRIPTION_MS - 1));
         assert!(matches!(advance_after(&view, RESUBSCRIPTION_MS, &mut connection), Advance::Exchange { .. }));
     }
