@@ -501,8 +501,12 @@ fn an_unreported_hang_up_of_a_blocked_client_is_detected() {
     world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io));
     assert!(is_there(&world), "it waits");
     drop(stream);
+    world.settle();
+    assert!(is_there(&world), "no event reports the hang-up");
     // Call twice: the first call only finds that all blocked clients have been checked, and starts a new pass.
     (0..2).for_each(|_| world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io)));
+    assert_eq!(world.with(0, |shard, _| shard.transactions.blocked().len()), 0, "its wait ends at once");
+    world.end_tick(0);
     assert!(!is_there(&world));
     world.settle();
     world.assert_idle(&[]);
