@@ -105,6 +105,9 @@ pub(crate) struct Upstream {
     pub began_ms: u64,
     /// Whether the session ends after the replies that are owed. The next command starts another, or runs here.
     pub is_ending: bool,
+    /// Whether the client's input has ended behind a blocking command. The primary must then drop whatever still waits.
+    /// After any other end of input, the commands run even if a pause holds them, because a hand-over is a pause too.
+    pub is_cancelled: bool,
     pub unsent: Vec<u8>,
     /// Where the last command in `unsent` begins.
     last_command_at: usize,

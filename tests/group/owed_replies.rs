@@ -130,24 +130,49 @@ fn a_blocking_command_is_not_forwarded_after_its_client_has_hung_up() {
 }
 
 #[test]
-fn a_forwarded_client_that_hangs_up_during_a_pause_takes_no_element() {
-    let (group, [first, second, third]) = start();
-    let mut workers = [(); 3].map(|()| through(&group, first));
-    workers.iter_mut().for_each(|worker| _ = worker.ok("RPUSH jobs a"));
+fn a_forwarded_client_that_hangs_up_behind_a_blocking_command_cancels_its_paused_pop() {
+    let (mut group, [first, second, third]) = start();
+    let mut far = through(&group, first);
+    far.ok("RPUSH jobs a");
     make_primary(&group, second);
-    // This keeps the sessions on their way through the second member.
-    workers.iter_mut().for_each(|worker| _ = worker.ok("WATCH other"));
+    // This keeps the session on its way through the second member.
+    far.ok("WATCH other");
+    let mut near = through(&group, second);
+    near.ok("RPUSH jobs b");
     make_primary(&group, third);
+    near.ok("RPUSH jobs c");
     let mut operator = group[third].conn();
     operator.ok("CLIENT PAUSE 1000000 WRITE");
-    let early = ["LPOP jobs\r\n", "LPOP jobs\r\nBLPOP jobs 0\r\n", "LPOP jobs\r\n"];
-    workers.iter_mut().zip(early).for_each(|(worker, lines)| worker.send_raw(lines.as_bytes()).unwrap());
-    group.wait_for_field(third, "blocked_clients", "3");
-    workers[2].send(&["BLPOP", "jobs", "0"]).unwrap();
-    drop(workers);
+    far.send_raw(b"LPOP jobs\r\nBLPOP jobs 0\r\n").unwrap();
+    near.send(&["LPOP", "jobs"]).unwrap();
+    group.wait_for_field(third, "blocked_clients", "2");
+    // The member gets this command together with the hang-up, and so does not forward it.
+    group[second].pause();
+    near.send(&["BLPOP", "jobs", "0"]).unwrap();
+    drop((far, near));
+    group[second].resume();
     group.wait_for_field(third, "blocked_clients", "0");
     operator.ok("CLIENT UNPAUSE");
-    assert_eq!(operator.ok("RPUSH jobs b").int(), 4);
+    assert_eq!(operator.ok("RPUSH jobs d").int(), 4);
+}
+
+/// Otherwise a second hand-over would drop the write, and a primary with 0.5.0 also the earlier replies.
+#[test]
+fn a_forwarded_write_outlasts_a_half_close_during_a_pause() {
+    let (group, [old, new, _]) = start();
+    let mut worker = through(&group, old);
+    worker.ok("SET done 0");
+    make_primary(&group, new);
+    worker.ok("INCR done");
+    let mut operator = group[new].conn();
+    operator.ok("CLIENT PAUSE 1000000 WRITE");
+    worker.send(&["INCR", "done"]).unwrap();
+    group.wait_for_field(new, "blocked_clients", "1");
+    worker.finish_writing();
+    // Time for the former primary to see that.
+    sleep(Duration::from_millis(200));
+    operator.ok("CLIENT UNPAUSE");
+    assert_eq!(worker.read_to_end().unwrap(), b":2\r\n");
 }
 
 #[test]

@@ -113,10 +113,13 @@ impl Shard {
         if client.output.is_broken {
             self.failover.links.close(io, client);
         }
-        if client.upstream.as_mut().is_some_and(|upstream| !upstream.withdraw_last_command()) {
-            // The command may have run on the primary. The link is half-closed too, so that the primary decides.
-            self.failover.dismiss(client);
-            return;
+        if let Some(upstream) = &mut client.upstream {
+            upstream.is_cancelled = true;
+            if !upstream.withdraw_last_command() {
+                // The command may have run on the primary, which therefore decides.
+                self.failover.dismiss(client);
+                return;
+            }
         }
         self.end_waiting(io, client);
         self.clients.end(client);

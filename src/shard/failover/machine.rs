@@ -231,8 +231,6 @@ impl Situation<'_> {
         }
         let deadline_ms = self.window_of(client).deadline_ms();
         let can_open = self.view.primary.is_some() && !self.awaits_switch(client);
-        let has_ended =
-            input.ended && (client.paused_by.has(PauseReason::BLOCKED) || client.paused_by.has(PauseReason::ENDING));
         let Some(upstream) = &mut client.upstream else { return Advance::Nothing };
         let is_in_time = self.now_ms < deadline_ms.min(upstream.began_ms + FORWARDING_MS);
         let resubscribed_ms = self.view.changed_ms + RESUBSCRIPTION_MS;
@@ -254,12 +252,11 @@ impl Situation<'_> {
             {
                 Advance::Wait(resubscribed_ms - self.now_ms)
             }
-            Stage::Open(_) => self.exchange(client, deadline_ms, has_ended),
+            Stage::Open(_) => self.exchange(client, deadline_ms),
         }
     }
 
-    /// `has_ended` means that the client's input has ended, and that no further command will be forwarded.
-    fn exchange(&self, client: &Client, deadline_ms: u64, has_ended: bool) -> Advance {
+    fn exchange(&self, client: &Client, deadline_ms: u64) -> Advance {
         let linger_ms = LINGER_TIMEOUT.as_millis() as u64;
         // The sweep of clients advances `sent_ms` for a slow reader too.
         let stalled_ms = deadline_ms.max(client.output.sent_ms) + linger_timeout_of(client).as_millis() as u64;
@@ -272,12 +269,7 @@ impl Situation<'_> {
         } else {
             Reading::Stopped
         };
-        // A primary with 0.5.0 would drop earlier replies together with the blocked command, so a dismissal waits for
-        // them. The end of input cannot wait, because the client may be gone.
-        let is_last = client.paused_by.has(PauseReason::DISMISSED)
-            && client.paused_by.has(PauseReason::BLOCKED)
-            && client.upstream.as_ref().is_some_and(|upstream| upstream.owed.len() == 1);
-        Advance::Exchange { is_last: is_last || has_ended, reading }
+        Advance::Exchange { is_last: is_half_close_due(client), reading }
     }
 
     /// Whether a planned event will close the client, and load balancers have had time to notice that event.
@@ -418,6 +410,14 @@ impl Situation<'_> {
         let close_ms = if is_idle { idle_ms } else { busy_ms };
         self.now_ms >= close_ms.max(client.identity.connected_ms + MIN_CONNECTION_MS)
     }
+}
+
+/// Whether to half-close a client's link. A primary with 0.5.0 would drop earlier replies together with the blocked
+/// command, so a dismissal waits for them. A cancellation cannot wait, because the client may be gone.
+fn is_half_close_due(client: &Client) -> bool {
+    let is_dismissed_while_blocked =
+        client.paused_by.has(PauseReason::DISMISSED) && client.paused_by.has(PauseReason::BLOCKED);
+    client.upstream.as_ref().is_some_and(|it| it.is_cancelled || is_dismissed_while_blocked && it.owed.len() == 1)
 }
 
 /// Whether a dismissed client has all its replies.
