@@ -117,7 +117,8 @@ fn clients_are_sent_to_announced_addresses_and_to_the_ports_of_shards() {
 
 #[test]
 fn a_replica_serves_a_key_or_redirects_even_if_it_has_missed_the_transfer() {
-    let mut cluster = start(&[]);
+    // The paused replica may be Raft's leader, and must be replaced before the request for a transfer times out.
+    let mut cluster = start(&[("group-timeout", "4000")]);
     let outside = Node::start(Kind::Basalt(1), &[("repl-timeout", "60")]);
     outside.replicate(primary(&cluster[0]).port);
     cluster.conn(0).ok("SET b 1");
