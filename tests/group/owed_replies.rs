@@ -1,5 +1,5 @@
 //! A connection that ends in an orderly way gets the reply to each command that has run, also while that reply is on
-//! another member or waits for a commit. A client that has hung up takes no element.
+//! another member or waits for a commit. A blocked client that has hung up takes no element.
 
 use std::thread::sleep;
 use std::time::Duration;
