@@ -332,7 +332,8 @@ fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
         Limits { max_inline_bytes: 100, ..unauthenticated_limits() },
         Limits::default(),
     ];
-    for seed in 0..iterations {
+    // The last seed announces 3 MB and sends 30 kB.
+    for seed in (0..iterations).chain([963_246]) {
         let mut random = Random(seed);
         let mut bytes = if random.below(2) == 0 { random.garbage() } else { random.stream() };
         random.mutate(&mut bytes);
@@ -345,8 +346,12 @@ fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
             if feeder.feed(piece).is_err() {
                 break;
             }
-            let held = feeder.parser.held_bytes();
-            assert!(held <= bytes.len().max(FIRST_STEP_BYTES), "seed {seed}: {held} bytes held for {}", bytes.len());
+            let (announced, reserved) =
+                feeder.parser.large().map_or((0, 0), |bulk| (bulk.received() + bulk.missing(), bulk.reserved_bytes()));
+            let allowed = if announced <= TRUSTED_BYTES { announced } else { FIRST_STEP_BYTES };
+            assert!(reserved <= allowed, "seed {seed}: {reserved} bytes reserved for {announced}");
+            let held = feeder.parser.held_bytes() - reserved;
+            assert!(held <= bytes.len(), "seed {seed}: {held} bytes held for {}", bytes.len());
             assert!(feeder.parser.spans.len() <= bytes.len(), "seed {seed}");
         }
         let arguments: usize = feeder.commands.iter().flatten().map(Vec::len).sum();
