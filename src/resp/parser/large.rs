@@ -7,7 +7,7 @@
 //! A payload of up to [`TRUSTED_BYTES`] is reserved whole, which avoids all copies. For a longer one, that would let a
 //! client take 512 MB of the headroom with twenty bytes. Doubling the buffer up to the full length would stall the event
 //! loop by copying hundreds of megabytes. So its buffer doubles until the client has really sent `TRUSTED_BYTES`, and
-//! the rest is then reserved in one step.
+//! the rest is then reserved in one step. The shard can waive this with [`LargeBulk::set_trusted`].
 
 use crate::base::transit::Transit;
 

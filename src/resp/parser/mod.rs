@@ -4,9 +4,9 @@
 //! Invariants
 //! - The arguments are spans into the input, which the caller passes from the command's first byte on every call. No
 //!   byte is parsed twice, however the input is split.
-//! - Memory grows with the bytes that have arrived, never with a length that was merely announced.
 //! - The payload of a large bulk string that has not fully arrived is never part of the input. It goes to a
-//!   [`LargeBulk`].
+//!   [`LargeBulk`], which may reserve its announced length.
+//! - All other memory grows with the bytes that have arrived.
 //!
 //! The accepted input and the errors match Redis 7: a line ends at its `\r` whatever byte follows, and the two bytes
 //! after a bulk string are not checked. Unlike Redis, this parser does not stop searching for a line end at a NUL byte.

@@ -325,7 +325,7 @@ impl Random {
 }
 
 #[test]
-fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
+fn fuzz_no_stream_panics_or_reserves_more_than_allowed() {
     let iterations = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(30_000);
     let limits = [
         Limits { max_inline_bytes: 100, max_bulk_bytes: 30_000, ..Limits::default() },
@@ -346,10 +346,16 @@ fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
             if feeder.feed(piece).is_err() {
                 break;
             }
-            let (announced, reserved) =
-                feeder.parser.large().map_or((0, 0), |bulk| (bulk.received() + bulk.missing(), bulk.reserved_bytes()));
-            let allowed = if announced <= TRUSTED_BYTES { announced } else { FIRST_STEP_BYTES };
-            assert!(reserved <= allowed, "seed {seed}: {reserved} bytes reserved for {announced}");
+            let (received, missing, reserved) = feeder
+                .parser
+                .large()
+                .map_or((0, 0, 0), |bulk| (bulk.received(), bulk.missing(), bulk.reserved_bytes()));
+            let allowed = match received + missing {
+                _ if received == 0 => 0,
+                announced @ ..=TRUSTED_BYTES => announced,
+                _ => FIRST_STEP_BYTES,
+            };
+            assert!(reserved <= allowed, "seed {seed}: {reserved} bytes reserved for {received} and {missing} more");
             let held = feeder.parser.held_bytes() - reserved;
             assert!(held <= bytes.len(), "seed {seed}: {held} bytes held for {}", bytes.len());
             assert!(feeder.parser.spans.len() <= bytes.len(), "seed {seed}");
