@@ -22,6 +22,7 @@ mod runs;
 mod scripts;
 mod sequenced;
 mod series;
+mod shard_histories;
 mod shards;
 mod slot_moves;
 mod slow_shards;
